@@ -1,4 +1,5 @@
-//! One backup in a place: its manifest and its registry, checked, and its records sorted by group.
+//! Loads one backup from a place (a disk or bucket): validates its manifest and registry, and sorts its
+//! records by group.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -17,18 +18,18 @@ use crate::folder::{RecordWriter, WorkFolder};
 use crate::progress::{Progress, Stage};
 use crate::read_ahead::ReadAhead;
 
-/// Records that wait for the thread that sorts them. Each has at most the bytes of a message.
+/// Maximum number of records queued for the sorting thread. Each record is at most as large as one message.
 const RECORDS_WAITING_MAX: usize = 8;
 
 #[derive(Debug)]
 pub(crate) struct Backup {
     pub manifest: pb::BackupManifest,
-    /// The registry's rows, which that service holds in memory, too.
+    /// The registry's rows. They fit in memory, because the registry service also keeps them there.
     pub registry: MemoryTable,
     pub contents: Contents,
 }
 
-/// The file with the records of one group: its base, and then its part of the log.
+/// A temporary file with the records of one group: first its base snapshot, then its part of the log.
 #[derive(Debug)]
 pub(crate) struct Spool {
     pub group: pb::BackupGroup,
@@ -37,7 +38,7 @@ pub(crate) struct Spool {
 }
 
 impl Backup {
-    /// Checks the manifest, and reads the registry's rows.
+    /// Validates the manifest and reads the registry's rows.
     pub async fn open(place: &impl Place, manifest: pb::BackupManifest) -> Result<Backup> {
         if manifest.level > LEVEL {
             return Err(Error::NewerLevel(manifest.level));
@@ -64,12 +65,13 @@ impl Backup {
         Time(self.manifest.cut)
     }
 
-    /// Of all its files.
+    /// Returns the total size of the backup's files.
     pub fn bytes(&self) -> u64 {
         files::bytes(&self.manifest)
     }
 
-    /// Reads every file once and checks it, and sorts the records into a file for each group.
+    /// Reads and verifies each file of the backup once, and sorts the records into one temporary file per
+    /// group.
     pub async fn spool(
         &self,
         place: &impl Place,
@@ -99,7 +101,7 @@ async fn read(
         let mut reader = RunReader::new(run);
         while let Some(record) = reader.next(&place).await? {
             if records.send(record).await.is_err() {
-                // The thread has failed, and says why.
+                // The sorting thread has failed, and returns its own error.
                 return Ok(());
             }
         }

@@ -1,7 +1,8 @@
-//! The drill: a trial restore through the living cluster.
+//! Runs a drill: a trial restore that reads the backup through the live cluster.
 //!
-//! It rebuilds the newest backup of a place in a scratch folder, runs fsck on that `copy`, and looks for the backup's `blocks` in the
-//! living cluster. Its `hold` keeps the janitor from removing either meanwhile. The living cluster only gets the hold and the result.
+//! A drill rebuilds the newest backup of a place in a scratch folder, runs fsck on that `copy`, and checks
+//! that the live cluster still has the backup's `blocks`. Meanwhile, a `hold` prevents the janitor from
+//! removing the backup or its blocks. The only writes to the live cluster are the hold and the result.
 
 mod blocks;
 mod copy;
@@ -28,31 +29,33 @@ use crate::folder::WorkFolder;
 use crate::progress::{Progress, Stage};
 use crate::rebuild::{NewCluster, Work, instant_after, new_cluster_id, rebuild};
 
-/// What a drill should check.
+/// Options for a drill (a trial restore of a backup).
 #[derive(Debug, Clone)]
 pub struct Drill {
-    /// `None`: the first disk with a backup, and the bucket if it has one.
+    /// The disk or bucket whose backup is checked. If `None`, the drill checks the first disk that has a
+    /// backup, and also the bucket if it has a backup.
     pub place: Option<BlockServiceId>,
-    /// The share of the spans that are read whole, from 0 to 1.
+    /// Fraction of the spans that are read in full, from 0 to 1.
     pub read_share: f64,
-    /// An existing directory with room for all metadata. The drill makes a folder there, and removes it.
+    /// An existing directory with enough free space for all metadata. The drill creates a folder there, and
+    /// removes it afterwards.
     pub scratch: PathBuf,
 }
 
-/// What a drill has found in one place.
+/// Results of a drill for one place (a disk or bucket that stores backups).
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct Drilled {
     pub id: BlockServiceId,
-    /// For people.
+    /// Human-readable name of the disk or bucket.
     pub place: String,
-    /// The instant of the backup; unset if its manifest is damaged.
+    /// The instant that the backup captures. Unset if the backup's manifest is damaged.
     pub cut: Time,
-    /// As fsck counts them, with the deleted ones.
+    /// Number of files as counted by fsck, including deleted files.
     pub files: u64,
     pub directories: u64,
     pub spans: SpanCounts,
-    /// For people. Empty: it has passed.
+    /// Human-readable descriptions of the problems found. Empty if the backup passed the drill.
     pub problems: Vec<String>,
 }
 
@@ -64,10 +67,12 @@ struct Run<'a> {
 }
 
 impl Drill {
-    /// Runs the drill, and records its result in the cluster. `client` needs the cluster secret. After `stop` it cleans up and ends.
+    /// Runs the drill and records its result in the cluster. `client` must have the cluster secret. If `stop`
+    /// is cancelled, the drill cleans up and returns.
     ///
     /// # Errors
-    /// If the drill could not be run. A backup that fails it is no error: see [`Drilled::problems`].
+    /// Fails if the drill could not be run. A backup that fails the drill is not reported as an error, but in
+    /// [`DrillOutcome::problems`].
     pub fn run<'a>(
         &'a self,
         client: &'a Client,
@@ -75,11 +80,12 @@ impl Drill {
         stop: &'a CancellationToken,
     ) -> LocalBoxFuture<'a, Result<Vec<Drilled>>> {
         Box::pin(async move {
-            // Without it, a good backup would count as one that cannot be read.
+            // Check for the secret first. Otherwise a good backup would be reported as unreadable.
             if !Upkeep::new(client).has_secret() {
                 return Err(Error::NoSecret);
             }
-            // The janitor may give up a place until it obeys the hold, so this only saves a needless wait.
+            // Fail early if there is no backup, to avoid a needless wait. The places are chosen again later,
+            // because the janitor may abandon a place until it has acknowledged the hold.
             self.places(&client.cluster_map().await?)?;
             progress.begin(Stage::Holding, 0);
             let hold = Hold::take(client).await?;
@@ -87,7 +93,7 @@ impl Drill {
             let run = Run { drill: self, client, progress, stop: &stop };
             match run.while_held(&hold).await {
                 Ok(drilled) => hold.end(result(&drilled)).await.map(|()| drilled),
-                // The hold that the cluster has now is not ours.
+                // Do not release the hold: any hold that the cluster has now belongs to another drill.
                 Err(Error::HoldEnded) => Err(Error::HoldEnded),
                 Err(error) => {
                     hold.release().await;
@@ -144,7 +150,7 @@ impl Run<'_> {
             }
             all.push(drilled);
         }
-        // Without the hold, missing files and blocks would prove nothing.
+        // Missing files and blocks prove a problem only if the hold lasted for the whole drill.
         if all.iter().any(|drilled| !drilled.problems.is_empty()) {
             hold.check().await?;
         }
@@ -201,7 +207,7 @@ fn scratch_path(scratch: &Path, copy: ClusterId) -> PathBuf {
     scratch.join(format!("eggs-drill-{copy}"))
 }
 
-/// The newest manifest with a backup. It must be one of this cluster.
+/// Returns the newest manifest that contains a backup of `cluster`.
 async fn newest(place: &impl Place, cluster: ClusterId) -> Result<pb::BackupManifest> {
     for number in Listing::read(place).await?.manifests().into_iter().rev() {
         let manifest = place::read_manifest(place, number).await?;
@@ -212,7 +218,8 @@ async fn newest(place: &impl Place, cluster: ClusterId) -> Result<pb::BackupMani
     Err(Error::damaged("the place has no manifest of this cluster"))
 }
 
-/// The registry stores one result: the first that has failed, else the last.
+/// Selects the single result that the registry stores: the first failure, or the last result if all places
+/// passed.
 fn result(all: &[Drilled]) -> pb::BackupDrill {
     let failed = all.iter().find(|drilled| !drilled.problems.is_empty());
     let result = |drilled: &Drilled| pb::BackupDrill {

@@ -1,4 +1,4 @@
-//! Why a restore or a drill cannot go on.
+//! Errors that stop a restore or a drill.
 
 use std::fmt::Display;
 use std::io;
@@ -21,14 +21,14 @@ use crate::restore::Line;
 
 pub(crate) type Result<T = (), E = Error> = std::result::Result<T, E>;
 
-/// One line each, for people.
+/// An error from a restore or a drill. Each variant displays as one human-readable line.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// This backup cannot be used, but another one may.
+    /// This backup is unusable, but another backup may still work.
     #[error("{0}")]
     Damaged(String),
-    /// The place of the backup does not answer.
+    /// The disk or bucket that stores the backup is not responding.
     #[error("the backup cannot be read: {0}")]
     Unread(String),
     #[error("{0}")]
@@ -38,7 +38,7 @@ pub enum Error {
     #[error("{}: {} are needed there, and {} are free", path.display(), size(*needed), size(*free))]
     NoRoom { path: PathBuf, needed: u64, free: u64 },
 
-    /// A disk or a bucket.
+    /// An operation failed on one of the disks or buckets that were given to the restore.
     #[error("{name}: {error}")]
     Given { name: String, error: OfflineError },
     #[error(
@@ -144,7 +144,7 @@ pub enum Error {
     Secret(#[from] SecretError),
     #[error(transparent)]
     Layout(Box<StartError>),
-    /// Of the living cluster.
+    /// A request to the live cluster failed.
     #[error(transparent)]
     Client(#[from] ClientError),
 }
@@ -174,7 +174,8 @@ impl From<ReplayError> for Error {
     }
 }
 
-/// Rows that no machine has written. A scratch table reports its own failures apart.
+/// Treats a table error as damage to the backup: it indicates rows that no state machine could have written.
+/// A scratch table reports its own failures separately.
 impl From<TableError> for Error {
     fn from(error: TableError) -> Error {
         Error::damaged(error.0)
@@ -185,7 +186,7 @@ pub(crate) fn about(path: &Path) -> impl FnOnce(io::Error) -> Error + '_ {
     move |error| Error::Io { path: path.to_owned(), error }
 }
 
-/// Runs work that blocks in a thread of its own, so that a signal can end the caller meanwhile.
+/// Runs blocking `work` on a separate thread, so that a signal can still interrupt the caller.
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {

@@ -1,6 +1,6 @@
-//! The folder with the unfinished work of a restore or a drill, and the files of records in it.
+//! The temporary folder in which a restore or a drill works, and the record files that it contains.
 //!
-//! Nothing here is synced or has a checksum, because no later run reads it.
+//! The record files are neither synced nor checksummed, because no later run reads them.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, BufRead as _, BufReader, BufWriter, ErrorKind, Read as _, Write as _};
@@ -14,14 +14,16 @@ use eggs_proto::Message;
 
 use crate::error::{Error, Result, about};
 
-/// Removed with all that is in it when its last user ends. That may be a thread, after the caller was dropped.
+/// A temporary folder that is removed with all its contents when the last reference to it is dropped. A
+/// worker thread may hold that reference after the caller's future was dropped.
 #[derive(Debug)]
 pub(crate) struct WorkFolder {
     path: PathBuf,
 }
 
 impl WorkFolder {
-    /// Makes the folder, which must not exist. Only this user may enter it, because it has names and small files.
+    /// Creates the folder, which must not exist yet. Only the current user may access it, because it will
+    /// contain file names and the contents of small files.
     pub fn create(path: PathBuf) -> Result<Arc<WorkFolder>> {
         DirBuilder::new().mode(0o700).create(&path).map_err(about(&path))?;
         Ok(Arc::new(WorkFolder { path }))
@@ -31,7 +33,7 @@ impl WorkFolder {
         &self.path
     }
 
-    /// Refuses a file system with less than `needed` free bytes.
+    /// Fails if the folder's file system has fewer than `needed` bytes free.
     pub fn check_room(&self, needed: u64) -> Result {
         let (free, _) = free_and_capacity(&self.path).map_err(about(&self.path))?;
         if free >= needed {
@@ -50,7 +52,8 @@ impl Drop for WorkFolder {
     }
 }
 
-/// Writes records to a file. A record has some numbers, as many as its reader expects, and bytes.
+/// Writes records to a file. A record consists of a fixed count of numbers, which the reader must know,
+/// followed by a byte string.
 #[derive(Debug)]
 pub(crate) struct RecordWriter {
     path: PathBuf,
@@ -75,7 +78,7 @@ impl RecordWriter {
     }
 }
 
-/// Reads what a [`RecordWriter`] has written. It holds one record.
+/// Reads a file written by a [`RecordWriter`], keeping only one record in memory at a time.
 #[derive(Debug)]
 pub(crate) struct RecordReader {
     path: PathBuf,
@@ -88,7 +91,7 @@ impl RecordReader {
         Ok(RecordReader { path, file })
     }
 
-    /// `None` after the last record.
+    /// Returns the next record, or `None` after the last record.
     pub fn read<const N: usize>(&mut self) -> Result<Option<([u64; N], Bytes)>> {
         read_record(&mut self.file).map_err(about(&self.path))
     }

@@ -1,9 +1,12 @@
-//! Brings a cluster back from a backup of its metadata ([`Restore`]), and tries that out beside a living one ([`Drill`]).
+//! Restores a cluster from a backup of its metadata ([`RestoreOptions`]), and runs trial restores next to a
+//! live cluster ([`DrillOptions`]).
 //!
-//! Both read one backup and sort its records by group (`backup`), and replay the groups into new stores (`rebuild`, `scratch`) in a work
-//! `folder`. `eggs-backup-core` has the formats and the replay of one group, and the invariants. The janitor writes the backups.
+//! Both operations read one backup and sort its records by group (`backup`), and then replay the groups into
+//! new stores (`rebuild`, `scratch`) in a work `folder`. The janitor writes the backups. `eggs-backup-core`
+//! defines the file formats, the replay of a single group, and the invariants.
 //!
-//! Nothing here prints. A program shows the [`Progress`], and what the calls return. Their futures stay on one thread.
+//! This crate prints nothing. The calling program displays the [`RestoreProgress`] and the results. The
+//! futures that this crate returns must stay on one thread.
 //!
 //! This crate is internal.
 

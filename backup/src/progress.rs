@@ -1,41 +1,41 @@
-//! How far a restore or a drill has come. The program reads it whenever it wants to show it.
+//! Progress of a restore or a drill. The calling program polls it whenever it wants to update its display.
 
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-/// What a restore or a drill is doing, with the unit of its numbers.
+/// The current stage of a restore or a drill. The stage determines the unit in which progress is counted.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Stage {
-    /// It looks for backups.
+    /// Searching for backups.
     #[default]
     Searching,
-    /// The drill waits until the janitor obeys its hold.
+    /// The drill is waiting for the janitor to acknowledge its hold on the backups.
     Holding,
-    /// It reads and checks the files of a backup: bytes.
+    /// Reading and verifying the files of a backup. Progress is counted in bytes.
     Reading,
-    /// It replays the groups: bytes.
+    /// Replaying the groups. Progress is counted in bytes.
     Replaying,
-    /// The drill starts its copy of the metadata.
+    /// The drill is starting its copy of the metadata.
     Starting,
-    /// The drill runs fsck: rows.
+    /// The drill is running fsck. Progress is counted in rows.
     CheckingNames,
-    /// The drill looks for blocks: spans.
+    /// The drill is checking that blocks exist. Progress is counted in spans.
     CheckingBlocks,
-    /// The restore takes over disks and buckets: their number.
+    /// The restore is taking over disks and buckets. Progress is the number taken over so far.
     TakingOver,
 }
 
-/// The present stage.
+/// The current stage of a restore or a drill, and the progress within that stage.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Counts {
     pub stage: Stage,
     pub done: u64,
-    /// 0: not known.
+    /// Total amount of work in this stage, or 0 if unknown.
     pub total: u64,
 }
 
-/// Clones share their counts.
+/// A handle to the progress of a restore or a drill. Clones share the same counters.
 #[derive(Debug, Clone, Default)]
 pub struct Progress(Arc<Mutex<Counts>>);
 

@@ -1,4 +1,5 @@
-//! Fetches the files of runs before they are asked for, several at a time, because each request to a bucket takes long.
+//! Prefetches the files of a backup's runs (record sequences), several at a time, because requests to a
+//! bucket have high latency.
 
 use bytes::Bytes;
 use eggs_backup_core::files::Name;
@@ -10,17 +11,19 @@ use tokio::sync::Mutex;
 
 use crate::progress::Progress;
 
-/// Files that are on their way or wait, each of at most 4 MiB.
+/// Maximum number of files that are being fetched or waiting to be read. Each file is at most 4 MiB.
 const FILES_IN_FLIGHT: usize = 8;
 
-/// A place that is fastest if the files of its runs are read once and in order.
+/// Wraps a place and prefetches the files of the given runs. Reads are fastest if each file is requested once
+/// and in order.
 pub(crate) struct ReadAhead<'a, P> {
     place: &'a P,
     files: Mutex<LocalBoxStream<'a, (String, Result<Bytes, PlaceError>)>>,
 }
 
 impl<'a, P: Place> ReadAhead<'a, P> {
-    /// `progress` counts the bytes that have come. The last file is fetched first: a cluster that runs replaces it within seconds.
+    /// Starts prefetching the files of `runs`, and adds the fetched bytes to `progress`. The last file is
+    /// fetched first, because a running cluster replaces it within seconds.
     pub async fn new(place: &'a P, runs: &'a [pb::BackupRun], progress: &'a Progress) -> ReadAhead<'a, P> {
         let fetch = move |name: Name| async move {
             let name = name.to_string();

@@ -1,7 +1,8 @@
-//! Turns a backup into the three stores of a new cluster with one host, in a work folder. Restores and drills share this.
+//! Turns a backup into the three stores of a new single-host cluster, in a work folder. Both restores and
+//! drills use this module.
 //!
-//! Threads replay the groups side by side, the largest first. Each checks its group's state hash, leaves out ids (BK-4), and writes the
-//! rows as a snapshot.
+//! Threads replay the groups in parallel, largest group first. For each group, a thread verifies the state
+//! hash, skips ids that may already have been used (BK-4), and writes the rows as a snapshot.
 
 use std::num::NonZero;
 use std::path::Path;
@@ -27,37 +28,41 @@ use crate::folder::{RecordReader, WorkFolder};
 use crate::progress::{Progress, Stage};
 use crate::scratch::{Budget, ScratchTable};
 
-/// The memory for the rows of all groups that are being replayed.
+/// Memory budget for the rows of all groups that are being replayed.
 const ROWS_BYTES_MAX: usize = 512 << 20;
-/// Each thread also holds a record, and perhaps the cache of a database.
+/// Maximum number of replay threads. In addition to its rows, each thread holds one record in memory, and
+/// possibly a database cache.
 const THREADS_MAX: usize = 16;
-/// Sorted records and snapshots take about this many times the bytes of a backup …
+/// Approximate disk space needed for the sorted records and the snapshots, as a multiple of the backup's
+/// size.
 const WORK_FACTOR: u64 = 3;
-/// … and the state and the ballast that a first start makes take this many times those of the rows.
+/// Approximate disk space needed for the state and the ballast that the stores create on their first start,
+/// as a multiple of the rows' size.
 const STATE_FACTOR: u64 = 5;
-/// With less free space, stores count their disk as almost full.
+/// Additional free space that must remain. With less than this, stores consider their disk almost full.
 const SPARE_BYTES: u64 = 256 << 20;
-/// As `eggsctl up` calls its first host.
+/// Name of the new cluster's host. `eggsctl up` gives its first host the same name.
 pub(crate) const HOST: &str = "host-1";
 
-/// Looks at the rows of a shard as of the cut. Threads call it side by side.
+/// A callback that inspects the rows of a shard as of the backup's cut. Several threads call it concurrently.
 pub(crate) type Inspect = Arc<dyn Fn(ShardId, &dyn Table) -> Result + Send + Sync>;
 
-/// What tells the new cluster from the one of the backup.
+/// The properties in which the new cluster differs from the cluster that was backed up.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct NewCluster {
     pub id: ClusterId,
-    /// Higher than that of the backup.
+    /// The new cluster's restore count. It is higher than the count in the backup.
     pub restores: u32,
-    /// Its clocks begin here.
+    /// The time at which the new cluster's clocks start.
     pub now: Time,
     pub has_old_secret: bool,
-    /// These as in [`pb::BackupSettings`].
+    /// The latest backup that has changes which the new cluster lacks. This field and `is_read_only` have the
+    /// same meaning as in [`pb::BackupSettings`].
     pub newer: Option<pb::NewerBackup>,
     pub is_read_only: bool,
 }
 
-/// Where the work is done, and who follows it.
+/// The folder in which a rebuild works, and the handles through which the caller observes and cancels it.
 #[derive(Clone)]
 pub(crate) struct Work {
     pub folder: Arc<WorkFolder>,
@@ -72,7 +77,7 @@ struct Store {
     directory: DataDirectory,
 }
 
-/// What the threads share.
+/// State shared by the replay threads.
 struct Replays<'a> {
     work: &'a Work,
     new: NewCluster,
@@ -80,7 +85,7 @@ struct Replays<'a> {
     restores_of_backup: u32,
     shards: &'a Store,
     crossdir: &'a Store,
-    /// The largest last.
+    /// Groups that have not been replayed yet, sorted so that the largest is popped first.
     waiting: Mutex<Vec<Spool>>,
     budget: Budget,
     row_bytes: AtomicU64,
@@ -93,7 +98,8 @@ pub(crate) fn new_cluster_id() -> Result<ClusterId> {
     Ok(ClusterId(id))
 }
 
-/// An instant after this machine's clock, and after all that these backups have.
+/// Returns an instant that is no earlier than this machine's clock, and later than every cut and group clock
+/// in `manifests`.
 pub(crate) fn instant_after<'a>(manifests: impl IntoIterator<Item = &'a pb::BackupManifest>) -> Time {
     let latest = |manifest: &pb::BackupManifest| {
         manifest.groups.iter().map(|group| group.clock).fold(manifest.cut, u64::max)
@@ -101,7 +107,8 @@ pub(crate) fn instant_after<'a>(manifests: impl IntoIterator<Item = &'a pb::Back
     Time(manifests.into_iter().map(latest).max().unwrap_or(0)).next().max(eggs_daemon::clock::wall())
 }
 
-/// Writes the durable stores `shuckle`, `shard` and `crossdir` into the work folder. No thread of it runs when this returns.
+/// Writes the stores `shuckle`, `shard` and `crossdir` durably into the work folder. All worker threads have
+/// exited when this function returns.
 pub(crate) async fn rebuild(place: &impl Place, backup: &Arc<Backup>, new: NewCluster, work: Work) -> Result {
     eggs_daemon::descriptors::raise_limit();
     work.folder.check_room(backup.bytes().saturating_mul(WORK_FACTOR).saturating_add(SPARE_BYTES))?;
@@ -172,7 +179,8 @@ impl Replays<'_> {
         let failure = Mutex::new(None);
         let replay = || {
             if let Err(error) = self.replay_waiting() {
-                // This comes first, so that no thread that is only stopped hides the cause.
+                // Record the error before cancelling, so that the `Stopped` error of another thread cannot
+                // hide the real cause.
                 failure.lock().get_or_insert(error);
                 self.work.stop.cancel();
             }

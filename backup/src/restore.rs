@@ -1,15 +1,19 @@
-//! A restore: a new cluster of one host, from the backups on the disks or in a bucket of an old one that no longer runs.
+//! Creates a new single-host cluster from the backups on the disks or in a bucket of an old cluster that is
+//! no longer running.
 //!
-//! [`Restore::prepare`] does all that can fail for a reason that is known in advance, and writes only to `DIR/restoring`:
+//! [`RestoreOptions::prepare`] performs every step that can fail for a foreseeable reason, and writes only to
+//! `DIR/restoring`:
 //!
 //! 1. It locks the data directory (`data`) and the disks (`given`).
-//! 2. It tries the backups, the best first (`found`). Each must be of the cluster of all disks, and that must be gone (`living`).
+//! 2. It tries the backups, best first (`found`). All disks must belong to the backup's cluster, and that
+//!    cluster must not be running (`living`).
 //! 3. It rebuilds the stores, and counts the files that will be `unreadable`.
 //!
-//! [`Prepared::commit`] then takes over the disks and buckets (BK-5), moves the stores to their places, and writes `FORMAT` last. A restore
-//! that was killed is run again from its beginning. It then counts one more restore, so it can take over what the killed one has taken.
+//! [`PreparedRestore::commit`] then takes over the disks and buckets (BK-5), moves the stores into place, and
+//! writes `FORMAT` last. A restore that was killed must be run again from the start. The second run uses a
+//! higher restore count, so it can take over the disks and buckets that the killed run had already taken.
 //!
-//! A read-only restore locks no disk and takes over nothing, so the old cluster may go on running (BK-9).
+//! A read-only restore locks no disk and takes over nothing, so the old cluster may keep running (BK-9).
 
 mod data;
 mod found;
@@ -47,37 +51,39 @@ use crate::rebuild::{Inspect, NewCluster, Work, instant_after, new_cluster_id, r
 /// The data directory of the packaged services.
 pub const PACKAGED_DATA: &str = "/var/lib/eggsfs";
 
-/// What a restore is given.
+/// Options for a restore.
 #[derive(Debug, Clone, Default)]
 pub struct Restore {
-    /// The data directory of the new cluster. It may have what is left of the old one.
+    /// The data directory of the new cluster. It may contain remains of the old cluster.
     pub data: PathBuf,
-    /// Folders of disks. Those that are empty or dead are passed over.
+    /// The folders of the old cluster's disks. Empty folders and dead disks are skipped.
     pub disks: Vec<PathBuf>,
     pub buckets: Vec<eggs_cloud::Bucket>,
-    /// No later backup is used.
+    /// If set, backups made after this instant are ignored.
     pub at: Option<Time>,
-    /// The old cluster's secret, unless the data directory has it.
+    /// A file with the old cluster's secret. Not needed if the secret is still in the data directory.
     pub secret_file: Option<PathBuf>,
-    /// The number of a [`Line`], if there are several.
+    /// The number of the [`BackupLine`] (backup history) to restore, if several compete.
     pub line: Option<usize>,
-    /// The new cluster only reads, and the disks and buckets stay with the old one.
+    /// Whether the new cluster is read-only. If so, the disks and buckets continue to belong to the old
+    /// cluster.
     pub is_read_only: bool,
 }
 
-/// A restore that has changed nothing yet. Dropping it removes its work.
+/// A restore that is ready to commit and has not changed anything yet. Dropping it removes its temporary
+/// files.
 #[derive(Debug)]
 pub struct Prepared {
     plan: Plan,
     given: Vec<Given>,
     old_hosts: OldHosts,
     secret: Option<OldSecret>,
-    // Before `data`, which removes a directory that is empty then.
+    // Must be dropped before `data`, which removes a newly created data directory only if it is empty.
     folder: Arc<WorkFolder>,
     data: Data,
 }
 
-/// What the tries of all backups share.
+/// State shared by the attempts to restore each candidate backup.
 struct Tries<'a> {
     asked: &'a Restore,
     data: &'a Data,
@@ -88,7 +94,7 @@ struct Tries<'a> {
     progress: &'a Progress,
 }
 
-/// The try that has succeeded.
+/// The result of successfully rebuilding the stores from one backup.
 struct Rebuilt {
     folder: Arc<WorkFolder>,
     contents: Contents,
@@ -97,11 +103,11 @@ struct Rebuilt {
 }
 
 impl Restore {
-    /// Chooses a backup, checks all of it, and makes the new stores. It changes no disk, no bucket, and nothing that is left of the old
-    /// cluster.
+    /// Chooses a backup, verifies all of it, and builds the new stores. Does not modify any disk, any bucket,
+    /// or the remains of the old cluster.
     ///
     /// # Errors
-    /// Every reason to refuse the restore.
+    /// Fails if there is any reason to reject the restore.
     pub fn prepare<'a>(&'a self, progress: &'a Progress) -> LocalBoxFuture<'a, Result<Prepared>> {
         Box::pin(async move {
             progress.begin(Stage::Searching, 0);
@@ -156,15 +162,16 @@ impl Prepared {
         &self.plan
     }
 
-    /// Takes over the disks and buckets, and makes the data directory that of the new cluster.
+    /// Takes over the disks and buckets, and installs the new cluster in the data directory.
     ///
     /// # Errors
-    /// If the old cluster has been started meanwhile, or something cannot be written. The restore can then be run again.
+    /// Fails if the old cluster has been started in the meantime, or if a write fails. The restore can then
+    /// be run again.
     pub fn commit(self, progress: &Progress) -> LocalBoxFuture<'_, Result> {
         Box::pin(async move {
             let Prepared { plan, given, .. } = &self;
             progress.begin(Stage::TakingOver, given.len() as u64);
-            // People may have taken long to answer.
+            // Repeat these checks, because the user may have taken a long time to confirm.
             self.data.check_stores()?;
             self.old_hosts.check_gone().await?;
             let owner = Owner { cluster: plan.cluster, restores: plan.restores };
@@ -173,7 +180,8 @@ impl Prepared {
                 .filter(|_| !plan.is_read_only)
                 .map(|one| async move { one.take_over(owner).await.map(|()| progress.add(1)) });
             try_join_all(taking).await?;
-            // Nothing is awaited from here on, so only a kill interrupts it.
+            // There is no `await` from here on, so only killing the process can interrupt the remaining
+            // steps.
             self.data.place(&self.folder, &plan.aside, self.secret.as_ref(), plan.contents.is_closed)?;
             let disks = plan.disks.iter().map(|disk| disk.path.clone()).collect::<Vec<_>>();
             let write = if plan.is_read_only {
@@ -188,7 +196,8 @@ impl Prepared {
 }
 
 impl<'a> Tries<'a> {
-    /// Each backup that cannot be used gets a note.
+    /// Tries the backups, best first, and returns the first one that can be rebuilt. Adds a note for each
+    /// unusable backup.
     async fn first_usable(&self, notes: &mut Vec<Note>) -> Result<Option<(&'a Found<'a>, Rebuilt)>> {
         let at = self.asked.at.unwrap_or(Time::MAX);
         if let Some(oldest) = self.found.iter().map(Found::cut).min().filter(|&oldest| oldest > at) {
@@ -196,7 +205,8 @@ impl<'a> Tries<'a> {
         }
         let line =
             lines::choose(self.found.iter().filter(|found| found.cut() <= at).collect(), self.asked.line)?;
-        // People who have chosen a line know that another one has changes of its own.
+        // A user who has chosen a line (backup history) explicitly already knows that another line has
+        // different changes.
         let is_chosen =
             self.asked.line.is_some() && self.found.iter().any(|found| found.competes_with(self.found));
         if !is_chosen {
@@ -286,13 +296,15 @@ impl<'a> Tries<'a> {
     }
 }
 
-/// No backup tells which secret is the old one, but the data directory may.
+/// Returns a warning if the data directory contains a secret that differs from the chosen one. Backups do not
+/// identify the old cluster's secret, so the data directory is the only hint.
 fn other_secret(data: &Data, chosen: Option<&OldSecret>) -> Option<Note> {
     let left = data.old_secret(None).ok()??;
     (left.secret != chosen?.secret).then_some(Note::OtherSecret(left.path))
 }
 
-/// A cluster that gets no disk makes new ones in the data directory, so none may be there.
+/// Returns a note for each disk in the data directory that was not given to the restore. Fails if such a disk
+/// exists and no disks were given, because the cluster would then create new disks in that location.
 fn disks_not_given(data: &Data, given: &[Given]) -> Result<Vec<Note>> {
     let disks = given.iter().filter_map(Given::as_disk).collect::<Vec<_>>();
     let real = disks.iter().filter_map(|disk| disk.path.canonicalize().ok()).collect::<BTreeSet<_>>();

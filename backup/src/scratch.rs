@@ -1,7 +1,9 @@
-//! The table in which one group is replayed. Its rows are in memory as far as they fit, and in a sled database of its own beyond that.
+//! The table into which one group is replayed. Rows stay in memory while they fit, and spill to a dedicated
+//! sled database beyond that.
 //!
-//! All threads share one budget, so one large group can use all of it. Rows go to sled together and in key order, which is its fastest
-//! way. They go one by one, because a batch would keep every former version of its pages.
+//! All threads share one memory budget, so a single large group can use all of it. A table spills all its
+//! rows together and in key order, which is fastest for sled. The rows are inserted individually, because a
+//! sled batch would keep every former version of its pages.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -15,19 +17,20 @@ use eggs_machine::on_sled::SledTable;
 use eggs_machine::table::page_under;
 use eggs_machine::{Batch, MemoryTable, Row, Table, TableError};
 
-/// What a row takes in memory besides its key and value: its place in the map, and two allocations.
+/// Memory overhead of a row in addition to its key and value: the map entry and two allocations.
 const ROW_BYTES: usize = 128;
-/// The pages that each database keeps in memory.
+/// Size of each sled database's page cache.
 const CACHE_BYTES: u64 = 32 << 20;
 
-/// The memory for the rows of all tables. Together they hold less than twice `bytes_max`.
+/// The memory budget shared by the rows of all scratch tables. Together, the tables hold less than twice
+/// `bytes_max`.
 #[derive(Debug)]
 pub(crate) struct Budget {
     bytes_max: usize,
-    /// The most tables at one time.
+    /// Maximum number of tables that exist at the same time.
     tables: usize,
     held: AtomicUsize,
-    /// The first error of a database. It says nothing about the backup.
+    /// The first error from any scratch database. Such an error does not mean that the backup is damaged.
     failure: OnceLock<String>,
 }
 
@@ -48,11 +51,12 @@ impl Budget {
 #[derive(Debug)]
 pub(crate) struct ScratchTable<'a> {
     budget: &'a Budget,
-    /// Of the database, which is made when it is first needed.
+    /// Path of the sled database, which is created when rows first spill to disk.
     path: PathBuf,
-    /// `None` deletes a row of the database.
+    /// Changes that have not been spilled to the database yet. A `None` value marks the deletion of a row in
+    /// the database.
     recent: BTreeMap<Bytes, Option<Bytes>>,
-    /// Its part of the budget.
+    /// Number of bytes that this table has charged to the budget.
     held: usize,
     stored: Option<Stored>,
 }
@@ -60,7 +64,7 @@ pub(crate) struct ScratchTable<'a> {
 #[derive(Debug)]
 struct Stored {
     table: SledTable,
-    /// Removes its files when it is dropped.
+    /// The temporary database. Dropping it removes its files.
     db: sled::Db,
 }
 
@@ -80,13 +84,14 @@ impl<'a> ScratchTable<'a> {
         self.held = bytes;
     }
 
-    /// A table with less than its share goes on, because a larger one will make room.
+    /// Returns whether this table should spill to disk. A table that uses less than its share of the budget
+    /// does not spill, because a larger table will free memory instead.
     fn is_too_large(&self) -> bool {
         let Budget { bytes_max, tables, held, .. } = self.budget;
         held.load(Relaxed) > *bytes_max && self.held >= bytes_max / tables
     }
 
-    /// Moves all rows to the database.
+    /// Moves all in-memory rows to the sled database.
     fn store(&mut self) -> sled::Result<()> {
         if self.stored.is_none() {
             let db =
@@ -134,12 +139,14 @@ impl State for ScratchTable<'_> {
     fn commit(&mut self, batch: Batch) -> Result<(), TableError> {
         let mut held = self.held;
         for (key, value) in batch.changes {
-            // Pages would have to step over needless deletions.
+            // Do not record the deletion of a row that is not in the database, because range scans would have
+            // to skip over it.
             let former = if value.is_none() && self.get_stored(&key)?.is_none() {
                 self.recent.remove(&key)
             } else {
                 held += row_bytes(&key, value.as_ref());
-                // Copies, because the bytes may be a part of a whole record.
+                // Copy the key and value, because they may be slices that would keep a whole record in
+                // memory.
                 let value = value.map(|value| Bytes::copy_from_slice(&value));
                 self.recent.insert(Bytes::copy_from_slice(&key), value)
             };
@@ -180,7 +187,7 @@ mod tests {
         let mut model = MemoryTable::default();
         let key_of = |number: u32| Bytes::from(format!("{:03}", number % 211));
         for step in 0..2000 {
-            // Every third step deletes, and the keys come in no order.
+            // Every third step is a deletion, and the keys are in no particular order.
             let value = (step % 3 != 0).then(|| Bytes::from(format!("value {step}")));
             let batch = Batch { changes: vec![(key_of(step * step), value)] };
             model.apply(batch.clone());

@@ -1,9 +1,10 @@
-//! What writing and reading blocks costs: the store alone, then over gRPC on loopback.
+//! Measures the cost of writing and reading blocks, first on the store alone and then over gRPC on loopback.
 //!
-//! `cargo run --release -p eggs-blockd --example throughput -- FOLDER [BLOCKS [MEGABYTES [IN_FLIGHT [PIECE_KIB]]]]`
-//! makes eight disks in FOLDER, writes 96 blocks of 16 MiB by default with 12 in flight, reads them back (from
-//! the page cache), and prints MB/s and CPU seconds per GiB of both ends together. Then small blocks through requests
-//! of many, and how long a disk of a million blocks takes to open, with its journal and without.
+//! `cargo run --release -p eggs-blockd --example throughput -- FOLDER [BLOCKS [MEGABYTES [IN_FLIGHT
+//! [PIECE_KIB]]]]` creates eight disks in FOLDER, writes 96 blocks of 16 MiB by default with 12 in flight,
+//! reads them back (from the page cache), and prints MB/s and CPU seconds per GiB for both ends together. It
+//! then measures batched writes of small blocks, and how long a disk with a million blocks takes to open,
+//! with and without its journal.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -81,7 +82,7 @@ async fn main() {
     let config = Config { cluster: CLUSTER, disks: paths.iter().map(disk).collect() };
     Service::open(config.clone()).unwrap().stop().await;
 
-    // The store alone, as many threads as blocks in flight.
+    // Measure the store alone, with one thread for each block in flight.
     let stores: Vec<_> =
         paths.iter().map(|path| Store::open(path, CLUSTER, Options::default()).unwrap()).collect();
     let measure = Measure::begin("store write");
@@ -146,7 +147,7 @@ async fn main() {
     tokio::task::spawn_blocking(move || open_full(&folder.join("full"))).await.unwrap();
 }
 
-/// A disk of a million small blocks: opened as after a clean stop, and without its journal.
+/// Measures opening a disk with a million small blocks, both after a clean stop and without its journal.
 fn open_full(path: &std::path::Path) {
     const BLOCKS: u64 = 1_000_000;
     let identity = Identity {

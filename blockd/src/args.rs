@@ -36,8 +36,8 @@ pub struct BlockdArgs {
 /// The memory of the disks' indexes.
 #[derive(Debug, Clone, Copy, Default, Args)]
 pub struct IndexArgs {
-    /// Memory for the indexes of all disks, as in 32G. It sets how many blocks they take: 8 million for each GiB, divided among the disks
-    /// [default: half of the host's memory, and at least 2G for each disk]
+    /// Memory for the indexes of all disks, as in 32G. It sets how many blocks they take: 8 million for each
+    /// GiB, divided among the disks [default: half of the host's memory, and at least 2G for each disk]
     #[arg(long, value_name = "SIZE", value_parser = eggs_daemon::memory::size)]
     pub index_memory: Option<u64>,
 }
@@ -65,20 +65,21 @@ pub struct InspectArgs {
 /// The disks to serve.
 #[derive(Debug, Clone, Args)]
 pub struct DisksArgs {
-    /// A disk: its directory and its storage class (HDD, FLASH or a number from 2), as in /disks/0:HDD. Can be repeated.
-    /// An empty or missing directory becomes a new disk, unless the cluster remembers a disk there. That one is then lost
-    /// until it is back, for example mounted. A bucket is a disk, too: s3://bucket/prefix:CLOUD
+    /// A disk: its directory and its storage class (HDD, FLASH or a number from 2), as in /disks/0:HDD. Can
+    /// be repeated. An empty or missing directory becomes a new disk, unless the cluster remembers a disk
+    /// there. That one is then lost until it is back, for example mounted. A bucket is a disk, too:
+    /// s3://bucket/prefix:CLOUD
     #[arg(long = "disk", value_name = "PATH:CLASS", required = true)]
     pub disk: Vec<DiskSpec>,
 
-    /// What these disks can fail together with, such as a host or a rack. The blocks of a file go to different ones
-    /// [default: the host's name, see --host]
+    /// What these disks can fail together with, such as a host or a rack. The blocks of a file go to
+    /// different ones [default: the host's name, see --host]
     #[arg(long, value_name = "NAME", value_parser = domain)]
     pub failure_domain: Option<String>,
 
-    /// The id of a disk that is permanently lost, so that a new one can take its place at once. Can be repeated, and can
-    /// stay in the settings, since it has no effect on the new disk. `eggsctl disk forget` does the same for a disk
-    /// that was repaired
+    /// The id of a disk that is permanently lost, so that a new one can take its place at once. Can be
+    /// repeated, and can stay in the settings, since it has no effect on the new disk. `eggsctl disk forget`
+    /// does the same for a disk that was repaired
     #[arg(long, value_name = "ID")]
     pub replaced: Vec<BlockServiceId>,
 

@@ -1,5 +1,6 @@
-//! Requests about several blocks. They are grouped by disk, with one thread and one sync for each disk. The answers
-//! have the order of the requests. A disk that is lost, busy or slow affects only the answers about its own blocks.
+//! Requests about several blocks. They are grouped by disk, with one thread and one sync for each disk. The
+//! answers have the order of the requests. A disk that is lost, busy or slow affects only the answers about
+//! its own blocks.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -111,8 +112,8 @@ impl Service {
         pb::EraseBlocksReply { header: Some(reply_header()), error, results }
     }
 
-    /// Reads blocks on their disks and compares them with what the caller expects. Answers for as many, from the first
-    /// on, as it could read in its time.
+    /// Reads blocks on their disks and compares them with what the caller expects. Answers for as many, from
+    /// the first on, as it could read in its time.
     pub async fn check(&self, request: pb::CheckBlocksRequest) -> pb::CheckBlocksReply {
         let deadline = Instant::now() + CHECK_REQUEST_MAX;
         let answers = async {
@@ -230,8 +231,8 @@ fn as_verdict(refusal: Refusal) -> Refusal {
     }
 }
 
-/// Waits for one of the few places to check a disk's blocks. The janitor waits its turn, so that readers need not wait
-/// for it.
+/// Waits for one of the few places to check a disk's blocks. The janitor waits its turn, so that readers need
+/// not wait for it.
 async fn check_place(disk: &Disk) -> Result<tokio::sync::OwnedSemaphorePermit, Refusal> {
     let busy = || Refusal::new(BlockError::Busy, "its blocks are being checked already");
     let place = timeout(WAIT_MAX, Arc::clone(&disk.checks).acquire_owned()).await;
@@ -330,7 +331,8 @@ fn check_blocks(store: &Arc<Store>, blocks: Vec<pb::ExpectedBlock>, deadline: In
     answers
 }
 
-/// Works on blocks in the order of their places, so that a hard disk passes over them once. The answers have the order of the items.
+/// Works on blocks in the order of their places, so that a hard disk passes over them once. The answers have
+/// the order of the items.
 fn in_disk_order<I, T>(
     store: &Store,
     items: &[I],
@@ -373,8 +375,8 @@ fn fetched(answer: Answer<pb::FetchedRange>) -> pb::FetchedRange {
     })
 }
 
-/// Runs a request and counts it. Returns the parts of its reply: the refusal of the whole, or a result for each block.
-/// `history` is for the requests that users wait for.
+/// Runs a request and counts it. Returns the parts of its reply: the refusal of the whole, or a result for
+/// each block. `history` is for the requests that users wait for.
 async fn measured<T, R>(
     operation: &'static str,
     history: Option<&Latencies>,

@@ -1,7 +1,8 @@
-//! A bucket as a block service: each block is one object, `blocks/ID`. Nothing of it is on this host, so several hosts may serve it.
+//! A bucket as a block service: each block is one object, `blocks/ID`. Nothing of it is on this host, so
+//! several hosts may serve it.
 //!
-//! This file has the requests. `bucket/watch` finds out which block service the bucket is, and whether it answers.
-//! `bucket/owner` finds out whether this cluster may change it, and `bucket/coding` encrypts.
+//! This file has the requests. `bucket/watch` finds out which block service the bucket is, and whether it
+//! answers. `bucket/owner` finds out whether this cluster may change it, and `bucket/coding` encrypts.
 
 pub(crate) mod backups;
 mod coding;
@@ -161,7 +162,8 @@ impl Bucket {
         self.state.lock().refused_until.is_some_and(|until| until > Instant::now())
     }
 
-    /// Writes a block from the data of a stream. The object appears only if size and CRC are right, and the proof follows it (BL-1).
+    /// Writes a block from the data of a stream. The object appears only if size and CRC are right, and the
+    /// proof follows it (BL-1).
     pub async fn write<S, E>(
         &self,
         start: &pb::WriteStart,
@@ -321,7 +323,8 @@ impl Bucket {
 
     async fn delete(&self, path: String) -> Answer<()> {
         let _place = self.take(&self.requests, 1).await?;
-        // A restore may just have taken the bucket over, or another host may have met a conflict about this block.
+        // A restore may just have taken the bucket over, or another host may have met a conflict about this
+        // block.
         self.confirm_owner().await?;
         self.objects.delete(&path).await.map_err(|error| self.failure(&error))
     }
@@ -366,8 +369,8 @@ impl Bucket {
         })
     }
 
-    /// An object counts as missing or corrupt only if the bucket is still the same. Otherwise all of them would, and the janitor would
-    /// drop their copies.
+    /// An object counts as missing or corrupt only if the bucket is still the same. Otherwise all of them
+    /// would, and the janitor would drop their copies.
     async fn damage(&self, code: BlockError, path: &str) -> Refusal {
         match self.look().await {
             Ok(()) => self.refusal(code, path),

@@ -1,4 +1,5 @@
-//! Raises the counters of changed disks before each heartbeat, and has the last ones reported before a stop (BL-15).
+//! Increments the counters of changed disks before each heartbeat, and reports the final values before
+//! shutdown (BL-15).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,16 +9,17 @@ use tokio::sync::{Notify, watch};
 
 use crate::service::Service;
 
-/// A heartbeat waits this long for the counters. A slower one goes with the next heartbeat.
+/// Maximum time that a heartbeat waits for the counters to be incremented. A slower counter is reported by
+/// the next heartbeat.
 const RAISE_MAX: Duration = Duration::from_millis(200);
-/// A stop waits this long for the registry.
+/// Maximum time that a shutdown waits for the registry to accept the final counters.
 const LAST_REPORT_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
 pub(crate) struct LastReport {
-    /// Asks for a heartbeat soon.
+    /// Requests an early heartbeat.
     pub wanted: Notify,
-    /// The counters that the registry has accepted last, by disk. `None` before its first answer.
+    /// The counters that the registry last accepted, by disk. `None` before the registry's first reply.
     pub accepted: watch::Sender<Option<Vec<(u64, u64)>>>,
 }
 
@@ -28,7 +30,7 @@ impl Service {
         let _ = tokio::time::timeout(RAISE_MAX, join_all(raised)).await;
     }
 
-    /// The id and the counter of each open disk.
+    /// Returns the id and the counter of each open disk.
     pub(crate) fn counters(&self) -> Vec<(u64, u64)> {
         let stores = self.disks().iter().filter_map(|disk| disk.store().ok());
         stores.filter_map(|store| Some((store.identity().service.0, store.counter()?.value))).collect()
@@ -43,8 +45,9 @@ impl Service {
         self.last_report().accepted.send_replace(Some(accepted));
     }
 
-    /// Waits a moment until the registry knows of all changes to the disks. Call this before the registration or the registry stops.
-    /// Otherwise a copy of a disk that lacks only the last second would pass for the disk.
+    /// Waits briefly until the registry knows about all changes to the disks. Call this before stopping the
+    /// registration or the registry. Otherwise a copy of a disk that lacks only the last second of changes
+    /// would be accepted as the original.
     pub async fn report_last_changes(&self) {
         let report = self.last_report();
         let mut accepted = report.accepted.subscribe();

@@ -1,4 +1,4 @@
-//! A disk as the service sees it: present or lost, with its own limits (BL-6, BL-9).
+//! The service's view of a disk: whether it is present or lost, and its own limits (BL-6, BL-9).
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -33,19 +33,19 @@ pub use vacancy::Vacant;
 /// The settings of a disk.
 #[derive(Debug, Clone)]
 pub struct DiskConfig {
-    /// Its folder.
+    /// The disk's directory.
     pub path: PathBuf,
-    /// 2 and up. A formatted disk must be of this class.
+    /// The storage class, 2 or higher. An already formatted disk must have this class.
     pub storage_class: u8,
-    /// What it can fail together with. May change when the disk moves to another host.
+    /// The disk's failure domain. May change when the disk moves to another host.
     pub failure_domain: String,
-    /// What to do if there is no disk.
+    /// The action to take if there is no disk at `path`.
     pub vacant: Vacant,
-    /// For tests.
+    /// Store options, for tests.
     pub options: Options,
 }
 
-/// A refusal, and what it is about.
+/// The error with which a request is rejected: an error code and a description.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Refusal {
     pub code: BlockError,
@@ -64,7 +64,7 @@ impl From<Refusal> for pb::Error {
     }
 }
 
-/// The path of each block service id in this process. A copied disk has the id of its original.
+/// Maps each block service id in this process to its path. A copied disk has the same id as its original.
 pub type Ids = Arc<Mutex<BTreeMap<BlockServiceId, PathBuf>>>;
 
 /// One configured disk.
@@ -84,19 +84,19 @@ pub struct Disk {
 #[derive(Debug)]
 struct State {
     store: Result<Arc<Store>, String>,
-    /// Its id and key, once known; a lost disk keeps them.
+    /// The disk's id and key, once they are known. A lost disk keeps them.
     known: Option<(BlockServiceId, mac::Key)>,
-    /// There is no disk, but the cluster remembers this one.
+    /// The disk that the cluster remembers at this path, while no disk is there.
     missed: Option<BlockServiceId>,
-    /// The last opening has found a disk of another cluster.
+    /// Whether the last attempt to open the disk found a disk of another cluster.
     is_foreign: bool,
-    /// Why the last attempt to take that over has failed.
+    /// The reason why the last attempt to take over the foreign disk failed.
     not_taken_over: Option<String>,
-    /// The last check failed because this process has no file descriptors or memory left.
+    /// Whether the last check failed because this process ran out of file descriptors or memory.
     blind: bool,
-    /// It is not served any more, whatever the checks find.
+    /// Whether the disk was closed. A closed disk is not served again, whatever the checks find.
     closed: bool,
-    /// When the present check of the disk began.
+    /// Start time of the disk check in progress.
     looking_since: Option<Instant>,
     refused: Option<Refused>,
     /// The storage below the disk when it was last opened.
@@ -107,41 +107,42 @@ struct State {
     writes: WriteHealth,
 }
 
-/// The cluster refuses the disk from this process.
+/// The cluster's rejection of this process as the server of a disk.
 #[derive(Debug)]
 struct Refused {
     why: String,
-    /// When the cluster is asked again.
+    /// The time at which the cluster is asked again.
     until: Instant,
 }
 
-/// The report about a disk.
+/// The current status of a disk.
 #[derive(Debug, Clone)]
 pub struct Report {
     pub known: Option<(BlockServiceId, mac::Key)>,
-    /// The device of its folder, while the disk is there.
+    /// The device of the disk's directory, while the disk is present.
     pub device: Option<u64>,
-    /// The hardware below that, when the disk was last opened ([`eggs_daemon::device::of`]).
+    /// The physical device below `device` when the disk was last opened ([`eggs_daemon::device::of`]).
     pub physical_device: u64,
     pub space: Space,
     pub totals: Totals,
-    /// What its folder `backup` holds. `totals` does not count that.
+    /// Size of the disk's `backup` directory, which is not included in `totals`.
     pub backup_bytes: u64,
-    /// It takes no writes.
+    /// Whether the disk rejects writes.
     pub read_only: bool,
-    /// It is there, and will be served once its contents are known.
+    /// Whether the disk is present but still being opened. It is served once its contents are known.
     pub opening: bool,
     pub io_errors: u64,
-    /// These three are as in [`pb::BlockServiceReport`].
+    /// `io_errors_overcome`, `write_error` and `counter` have the same meaning as in
+    /// [`pb::BlockServiceReport`].
     pub io_errors_overcome: u64,
     pub write_error: String,
     pub counter: Option<pb::DiskCounter>,
-    /// Empty if it works.
+    /// The reason why the disk is unusable. Empty if the disk works.
     pub problem: String,
 }
 
 impl Disk {
-    /// A disk that will be opened.
+    /// Creates a disk that has not been opened yet.
     pub fn new(config: DiskConfig, cluster: ClusterId, ids: Ids) -> Disk {
         Disk {
             cluster,
@@ -154,7 +155,7 @@ impl Disk {
                 not_taken_over: None,
                 blind: false,
                 closed: false,
-                // Before it is opened, nothing else checks it.
+                // Prevent other checks of the disk until it has been opened.
                 looking_since: Some(Instant::now()),
                 refused: None,
                 storage: Storage::default(),
@@ -172,8 +173,9 @@ impl Disk {
         }
     }
 
-    /// Opens the disk. If there is no disk and the settings allow it, makes a new one. After a failure, the disk counts
-    /// as lost, and the reason is kept. Reading the contents of a failing disk may take an hour.
+    /// Opens the disk, or formats a new one if there is none and the settings allow it. After a failure, the
+    /// disk counts as lost and the reason is recorded. Reading the contents of a failing disk may take an
+    /// hour.
     pub fn open(&self) -> Option<OpenError> {
         let opened = self.open_when_possible().map(|store| self.serve(&store));
         let error = opened.err();
@@ -190,12 +192,13 @@ impl Disk {
         error
     }
 
-    /// Whether the disk is being checked or searched, which may take long even if it works.
+    /// Returns whether the disk is being checked or scanned, which may take a long time even on a healthy
+    /// disk.
     pub fn is_looked_at(&self) -> bool {
         self.state.lock().looking_since.is_some()
     }
 
-    /// Begins a check. Returns false if there is one already.
+    /// Begins a check. Returns false if a check is already in progress.
     fn begin_to_look(&self) -> bool {
         let mut state = self.state.lock();
         let free = state.looking_since.is_none();
@@ -208,7 +211,7 @@ impl Disk {
         self.state.lock().looking_since = None;
     }
 
-    /// Serves the disk from now on, unless it was closed while it was opened.
+    /// Starts serving the disk, unless it was closed while it was being opened.
     fn serve(&self, store: &Arc<Store>) {
         let storage = Storage::of(self.path());
         {
@@ -222,7 +225,8 @@ impl Disk {
         self.look_at(store);
     }
 
-    /// Repeats the opening as long as it fails because of the process and not the disk (BL-12).
+    /// Opens the disk, retrying while the failure is caused by a resource shortage in the process rather than
+    /// by the disk (BL-12).
     fn open_when_possible(&self) -> Result<Arc<Store>, OpenError> {
         let mut told = false;
         loop {
@@ -241,7 +245,7 @@ impl Disk {
     }
 
     fn open_or_format(&self) -> Result<Arc<Store>, OpenError> {
-        // Some problems need people, even if the cluster is asked later.
+        // Some problems need an administrator, even if the cluster is consulted later.
         let problem = match self.config.vacant {
             Vacant::Lost => return self.open_existing(),
             _ => match inspect(&self.config.path)? {
@@ -264,7 +268,8 @@ impl Disk {
         Ok(())
     }
 
-    /// Whether it is not served, and the cluster may know what was in its place.
+    /// Returns whether the disk is not being served, in which case the cluster may know which disk was at its
+    /// path.
     pub fn is_missing(&self) -> bool {
         self.state.lock().store.is_err()
     }
@@ -289,10 +294,10 @@ impl Disk {
         })
     }
 
-    /// Opens the disk if it is the right one. Another one is not changed.
+    /// Opens the disk if it is the expected one. Any other disk is left unmodified.
     fn open_existing(&self) -> Result<Arc<Store>, OpenError> {
         let error = |problem| OpenError { path: self.config.path.clone(), problem };
-        // If it is not a disk, the opening says why.
+        // If the path is not a disk, `Store::open` reports the reason.
         let mut claimed = None;
         let found = owned_identity(&self.config.path).filter(|_| !self.config.options.is_borrowed);
         let is_foreign = found.as_ref().is_some_and(|(_, owner)| owner.cluster != self.cluster);
@@ -307,7 +312,7 @@ impl Disk {
         let mut state = self.state.lock();
         match &opened {
             Ok(store) => state.known = Some((store.identity().service, store.identity().key)),
-            // There may be a copy of it that works.
+            // Release the id, because there may be a working copy of the disk.
             Err(_) if state.known.is_none() => {
                 claimed.iter().for_each(|id| drop(self.ids.lock().remove(id)));
             }
@@ -316,7 +321,8 @@ impl Disk {
         opened
     }
 
-    /// Makes a disk of this cluster the only one with its id in this process. Refuses another disk than the expected one.
+    /// Registers a disk of this cluster as the only one with its id in this process. Rejects any disk other
+    /// than the expected one.
     pub fn claim(&self, identity: &Identity) -> Result<(), OpenProblem> {
         if identity.storage_class != self.config.storage_class {
             return Err(OpenProblem::Mismatch(format!(
@@ -345,7 +351,7 @@ impl Disk {
         &self.config.path
     }
 
-    /// The storage below the disk when it was last opened.
+    /// Returns the storage that was below the disk when it was last opened.
     pub(crate) fn storage(&self) -> Storage {
         self.state.lock().storage.clone()
     }
@@ -354,7 +360,7 @@ impl Disk {
         &self.config
     }
 
-    /// Its id, if it was ever known, as in [`Disk::report`].
+    /// Returns the disk's id if it was ever known, as in [`Disk::report`].
     pub fn id(&self) -> Option<BlockServiceId> {
         let state = self.state.lock();
         state.known.or(self.opening(&state)).map(|(id, _)| id)
@@ -372,7 +378,7 @@ impl Disk {
         }
     }
 
-    /// The open store.
+    /// Returns the open store.
     ///
     /// # Errors
     /// `DiskLost`, with the reason.
@@ -389,7 +395,7 @@ impl Disk {
         }
     }
 
-    /// The cluster says that another process serves the disk, so this one does not serve it for now.
+    /// Stops serving the disk for now, because the cluster reports that another process serves it.
     pub fn refuse(&self, why: &str) {
         let mut state = self.state.lock();
         if state.refused.is_none() {
@@ -398,20 +404,20 @@ impl Disk {
         state.refused = Some(Refused { why: why.to_owned(), until: Instant::now() + REFUSED_PAUSE });
     }
 
-    /// The cluster accepts the disk.
+    /// Records that the cluster accepts the disk.
     pub fn accept(&self) {
         if self.state.lock().refused.take().is_some() {
             tracing::info!(path = %self.path().display(), "disk is not refused any more");
         }
     }
 
-    /// Whether it was refused a short while ago.
+    /// Returns whether the cluster rejected the disk recently.
     pub fn is_refused(&self) -> bool {
         self.state.lock().refused.as_ref().is_some_and(|refused| refused.until > Instant::now())
     }
 
-    /// Makes the refusal for a failure. If the disk may be to blame, it is checked, and may turn out to be lost.
-    /// Blocks.
+    /// Converts a store error into the error for the request. If the disk may be the cause, it is checked and
+    /// may be marked as lost. This function may block.
     pub fn fault(&self, error: &StoreError) -> Refusal {
         let what = format!("disk {}: {error}", self.path().display());
         let code = error.code();
@@ -427,7 +433,8 @@ impl Disk {
             }
             StoreError::Refused(_) | StoreError::Io { .. } => return Refusal::new(code, what),
         }
-        // [`Disk::look`] returns at once while another check is under way, and the result is needed here.
+        // Check the store directly, because the result is needed here and [`Disk::look`] returns immediately
+        // while another check is in progress.
         let current = self.state.lock().store.clone();
         if let Ok(store) = current
             && let Err(CheckError::Lost(why)) = store.check()
@@ -437,7 +444,8 @@ impl Disk {
         self.store().err().unwrap_or_else(|| Refusal::new(code, what))
     }
 
-    /// Checks whether the disk is still there, or back. Blocks; one check at a time.
+    /// Checks whether the disk is still present, or has come back. This function may block. Only one check
+    /// runs at a time.
     pub fn look(&self) {
         if !self.begin_to_look() {
             return;
@@ -460,7 +468,7 @@ impl Disk {
             }
             Ok(()) => {
                 self.look_at_writes(store);
-                // The disk is asked before the state is locked, since others wait for that.
+                // Query the disk before locking the state, because other threads wait for that lock.
                 let space = store.space();
                 let totals = store.totals();
                 let read_only = store.is_read_only() || store.mounted_read_only();
@@ -482,7 +490,8 @@ impl Disk {
             Err(error) => {
                 let why = self.why(&error.problem);
                 let mut state = self.state.lock();
-                // The last requests of its former user may still hold the lock, which is no new reason.
+                // The last requests to the previous store may still hold the disk's lock. That must not
+                // replace the recorded reason.
                 if !matches!(error.problem, OpenProblem::InUse) && state.store.as_ref().err() != Some(&why) {
                     tracing::warn!(path = %self.path().display(), why, "disk is still missing");
                     state.store = Err(why);
@@ -502,7 +511,7 @@ impl Disk {
         state.totals = Totals::default();
     }
 
-    /// Closes the disk. It is unlocked when the last thread that works on it has ended.
+    /// Closes the disk. Its lock is released when the last thread that uses it has finished.
     pub fn close(&self) -> Weak<Store> {
         let mut state = self.state.lock();
         state.closed = true;
@@ -510,10 +519,10 @@ impl Disk {
         store.map_or_else(|_| Weak::new(), |store| Arc::downgrade(&store))
     }
 
-    /// The present report. It comes from memory, so it never waits for the disk.
+    /// Returns the current status of the disk. The values come from memory, so this never waits for the disk.
     pub fn report(&self) -> Report {
         let store = self.state.lock().store.clone();
-        // These are newer than the last check.
+        // The store's totals are more recent than the totals from the last check.
         let fresh = store.map(|store| store.totals());
         let state = self.state.lock();
         let opening = self.opening(&state);
@@ -540,18 +549,18 @@ impl Disk {
         }
     }
 
-    /// Whether it is there and not opened yet.
+    /// Returns whether the disk is present but not open yet.
     pub fn is_opening(&self) -> bool {
         self.opening(&self.state.lock()).is_some()
     }
 
-    /// Its id and key, while it is being opened and answers.
+    /// Returns the disk's id and key while it is being opened and is responsive.
     fn opening(&self, state: &State) -> Option<(BlockServiceId, mac::Key)> {
         let opening = self.config.options.progress.opening(self.underway_max());
         opening.filter(|_| state.store.is_err() && !state.closed)
     }
 
-    /// Names a check, write or sync that has been running for too long, if there is one.
+    /// Returns a description of the problem if a check, write or sync has been running for too long.
     fn hangs(&self, state: &State, store: &Store) -> Option<&'static str> {
         if state.looking_since.is_some_and(|since| since.elapsed() > CHECK_MAX) {
             return Some("it does not answer");

@@ -1,8 +1,9 @@
-//! `eggs-blockd inspect DIR`: lists what a disk holds, from its segments, and what its journal knows beyond that.
+//! `eggs-blockd inspect DIR`: lists the blocks in a disk's segments, and any further blocks that its journal
+//! records.
 //!
-//! It is for people whose cluster is gone, or who do not trust it. It needs no registry and no lock, changes nothing,
-//! and can read a disk that is in use. Every block is read and compared with its checksums. Without a journal, only the
-//! segments are known, so missing blocks cannot be named.
+//! The command is for administrators who have lost their cluster, or do not trust it. It needs no registry
+//! and no lock, changes nothing, and can read a disk that is in use. Every block is read and verified against
+//! its checksums. Without a journal, only the segments are known, so missing blocks cannot be listed.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, Write};
@@ -20,21 +21,21 @@ use eggs_proto::text;
 use crate::offline::peek;
 use crate::store::{DiskFile, JOURNAL, JOURNAL_BYTES_MAX, numbers, segment_path};
 
-/// A block of a disk.
+/// A block that was found while inspecting a disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct InspectedBlock {
     pub block: BlockId,
     pub place: Location,
-    /// Its bytes are as they were written.
+    /// Whether the block's contents are intact.
     pub whole: bool,
-    /// The journal knows it, but it is not at its place.
+    /// Whether the journal records the block, but the block is not at the recorded location.
     pub missing: bool,
 }
 
-/// The identity of the disk at `path`.
+/// Reads the identity of the disk at `path`.
 ///
 /// # Errors
-/// If there is no disk.
+/// Fails if there is no disk at `path`.
 pub fn identity(path: &Path) -> io::Result<Identity> {
     let file = match std::fs::File::open(path.join(IDENTITY_FILE)) {
         Err(error) if error.kind() == ErrorKind::NotFound && path.is_dir() => {
@@ -48,7 +49,8 @@ pub fn identity(path: &Path) -> io::Result<Identity> {
     Identity::decode(&bytes).map_err(|error| io::Error::new(ErrorKind::InvalidData, error))
 }
 
-/// The places of the blocks that the journal of the disk at `path` knows. Empty without a good journal.
+/// Returns the block locations recorded in the journal of the disk at `path`. The result is empty if the
+/// journal is missing or damaged.
 fn known(path: &Path, identity: &Identity) -> BTreeMap<(u32, u32), (BlockId, Location)> {
     let bytes = std::fs::File::open(path.join(JOURNAL)).and_then(|file| {
         let mut bytes = Vec::new();
@@ -67,10 +69,11 @@ fn known(path: &Path, identity: &Identity) -> BTreeMap<(u32, u32), (BlockId, Loc
     }
 }
 
-/// Calls `tell` with every block of the disk at `path`, in the order of their places, and then with the missing ones.
+/// Calls `on_block` for every block of the disk at `path` in order of location, and then for every missing
+/// block.
 ///
 /// # Errors
-/// If the disk cannot be read at all, or `tell` fails.
+/// Fails if the disk cannot be read at all, or if `on_block` fails.
 pub fn inspect(path: &Path, mut tell: impl FnMut(InspectedBlock) -> io::Result<()>) -> io::Result<()> {
     let identity = identity(path)?;
     let mut unseen = known(path, &identity);
@@ -111,8 +114,8 @@ pub fn inspect(path: &Path, mut tell: impl FnMut(InspectedBlock) -> io::Result<(
     Ok(())
 }
 
-/// The subcommand. It prints a line for each block, and fails if a disk cannot be read or a block is damaged or
-/// missing.
+/// Runs the `inspect` subcommand. Prints a line for each block, and fails if a disk cannot be read or a block
+/// is damaged or missing.
 pub fn run(paths: &[PathBuf]) -> ExitCode {
     let mut out = io::BufWriter::new(io::stdout().lock());
     let mut damaged = 0u64;
@@ -125,7 +128,7 @@ pub fn run(paths: &[PathBuf]) -> ExitCode {
         });
         match shown.and_then(|()| out.flush()) {
             Ok(()) => {}
-            // The reader of the output has ended.
+            // The process that reads the output has exited.
             Err(error) if error.kind() == ErrorKind::BrokenPipe => break,
             Err(error) => {
                 let _ = out.flush();
@@ -171,6 +174,6 @@ fn show(out: &mut impl Write, path: &Path, mut count: impl FnMut(InspectedBlock)
     })
 }
 
-// The name of 0.2.0.
+// The name that this type had in 0.2.0.
 #[doc(hidden)]
 pub use self::InspectedBlock as Found;

@@ -1,130 +1,146 @@
-//! The limits of a block service (BL-9). Memory, in a process with `n` disks:
+//! The limits of a block service (BL-9). A process with `n` disks uses this much memory:
 //!
-//! - connections: `CONNECTION_WINDOW` (8 MiB, `eggs_daemon::server`) for each that sends more than the disks take. Its
-//!   requests wait there for a place;
-//! - blocks being written: min(32 `n`, [`WRITES_MAX`]) × ([`PIECES_QUEUED`] + 3) megabytes, for the pieces that are
-//!   queued, being received, being aligned and being written. Pieces of our clients are shorter. This includes small blocks that are
-//!   being gathered (256 KiB each) and the checksums of large ones (128 KiB);
-//! - blocks being read: min(32 `n`, [`READS_MAX`]) × ([`PIECES_QUEUED`] + 2) × [`READ_PIECE_BYTES`], and 2 MiB for each
-//!   stream that a connection has not sent yet;
-//! - requests about several blocks: [`BATCHES_BYTES_MAX`] of contents, twice while they are arranged as records, and
+//! - connections: `CONNECTION_WINDOW` (8 MiB, `eggs_daemon::server`) for each connection that sends faster
+//!   than the disks accept. Its requests wait there for a slot;
+//! - blocks being written: min(32 `n`, [`WRITES_MAX`]) × ([`PIECES_QUEUED`] + 3) megabytes, for the pieces
+//!   that are queued, being received, being aligned and being written. Our clients send smaller pieces. This
+//!   includes small blocks that are being gathered (256 KiB each) and the checksums of large ones (128 KiB);
+//! - blocks being read: min(32 `n`, [`READS_MAX`]) × ([`PIECES_QUEUED`] + 2) × [`READ_PIECE_BYTES`], and 2
+//!   MiB for each stream that a connection has not sent yet;
+//! - batch requests: [`BATCHES_BYTES_MAX`] of contents, doubled while they are arranged as records, and
 //!   [`BATCHES_RECEIVED_MAX`] incomplete messages of 8 MiB (4 MiB from our clients);
-//! - files of backups: [`BACKUPS_RECEIVED_MAX`] of 4 MiB, three times while they are encrypted or compared;
+//! - backup files: [`BACKUPS_RECEIVED_MAX`] of 4 MiB, tripled while they are encrypted or compared;
 //! - a bucket: [`BUCKET_UPLOADS_BYTES_MAX`], and about a megabyte for each of [`BUCKET_REQUESTS_MAX`];
-//! - compaction: [`COMPACTION_BATCH_BYTES`] for each disk, twice;
-//! - the index: at most 56 bytes for each block, and 128 while a journal is read or rewritten. [`blocks_max`] limits the blocks.
+//! - compaction: twice [`COMPACTION_BATCH_BYTES`] for each disk;
+//! - the index: at most 56 bytes for each block, and 128 while a journal is read or rewritten. [`blocks_max`]
+//!   limits the number of blocks.
 //!
-//! These are the figures with 4 GiB of memory or more. With less, [`for_memory`] lowers the limits of what is in flight.
+//! These figures apply with 4 GiB of memory or more. With less, [`for_memory`] lowers the in-flight limits.
 //!
-//! `tests/system/tests/root/limits.rs` checks the sum, with a quarter more for memory that the allocator has not returned. With four
-//! disks and 41 clients it has measured 0.8 of 1.7 GiB. Transparent huge pages double that, so `eggs-blockd` turns them off.
+//! `tests/system/tests/root/limits.rs` checks the sum, allowing a quarter more for memory that the allocator
+//! has not returned. With four disks and 41 clients it measured 0.8 of 1.7 GiB. Transparent huge pages double
+//! that, so `eggs-blockd` turns them off.
 
 use std::time::Duration;
 
 use eggs_proto::limits::{HEARTBEAT_INTERVAL, STALE_AFTER};
 
-/// With little memory, the limits of what is in flight shrink at most by this factor, which they reach at 512 MiB. A disk then still has
-/// four places in each direction.
+/// Maximum factor by which the in-flight limits shrink when memory is scarce. It is reached at 512 MiB, where
+/// a disk still has four slots in each direction.
 const SHRINK_MAX: usize = 8;
 
-/// Scales a limit of requests or bytes in flight to the memory of this process. All limits shrink alike, so their ratios hold.
+/// Scales a limit on requests or bytes in flight to the memory of this process. All limits shrink by the same
+/// factor, so their ratios are preserved.
 pub(crate) fn for_memory(full: usize) -> usize {
     eggs_daemon::memory::scaled(full).max(full / SHRINK_MAX)
 }
 
-/// Blocks that are being written on one disk. More would not make it faster, and each is a thread that mostly waits for
-/// the network. Sixteen clients with two spans of six blocks in flight over eight disks make 24.
+/// Maximum number of concurrent block writes on one disk. More would not be faster, and each write is a
+/// thread that mostly waits for the network. Sixteen clients, each with two spans of six blocks in flight
+/// over eight disks, need 24.
 pub const WRITES_PER_DISK_MAX: usize = 32;
-/// Blocks being read from one disk.
+/// Maximum number of concurrent block reads from one disk.
 pub const READS_PER_DISK_MAX: usize = 32;
-/// Those of them on a hard disk that are long, and wait for its arm. The other places stay free for short reads.
+/// Maximum number of long reads that wait for the arm of one hard disk. The remaining read slots stay free
+/// for short reads.
 pub const LONG_READS_PER_DISK_MAX: usize = 24;
-/// Blocks that are being written on all disks. Six hung disks can hold this many, so others still work. Together with
-/// the reads it stays below the runtime's limit of blocking threads (512).
+/// Maximum number of concurrent block writes on all disks. It takes six hung disks to occupy all slots, so
+/// other disks keep working. Together with `READS_MAX` this stays below the runtime's limit on blocking
+/// threads (512).
 pub const WRITES_MAX: usize = 192;
-/// Blocks being read from all disks.
+/// Maximum number of concurrent block reads from all disks.
 pub const READS_MAX: usize = 192;
-/// Requests that wait for one of these places, counted separately for writes and reads. More are refused as busy.
+/// Maximum number of requests that wait for a slot, counted separately for writes and reads. Further requests
+/// are rejected as busy.
 pub const WAITING_MAX: usize = 512;
-/// How long they wait. A burst is over by then, a hung disk is not.
+/// Maximum time that a request waits for a slot. This outlasts a burst, but not a hung disk.
 pub const WAIT_MAX: Duration = Duration::from_secs(2);
 
-/// Pieces between the network and the disk's thread. With one being handled on either side, the two work at the same
-/// time.
+/// Number of pieces queued between the network and the disk's thread. With one more piece being handled on
+/// each side, both sides work concurrently.
 pub const PIECES_QUEUED: usize = 2;
 /// The size of the pieces in which a range is read and sent.
 pub const READ_PIECE_BYTES: u32 = 512 << 10;
 
-/// The longest time in which a whole block may arrive or leave: a megabyte per second for the largest.
+/// Maximum time for receiving or sending a whole block. For the largest block this is one megabyte per
+/// second.
 pub const TRANSFER_MAX: Duration = Duration::from_secs(128);
-/// The longest time that a peer may be silent in between.
+/// Maximum time that a peer may be unresponsive during a transfer.
 pub const SILENCE_MAX: Duration = Duration::from_secs(20);
 
 /// How often a disk is checked.
 pub const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// A disk is lost if a check takes this long …
+/// Maximum duration of a disk check. If a check takes longer, the disk counts as lost.
 pub const CHECK_MAX: Duration = Duration::from_secs(5);
-/// … or if a write or a sync takes this long, since a disk may still answer checks from memory when it does not write
-/// any more.
+/// Maximum duration of a write or a sync before the disk counts as lost. This is needed because a disk that
+/// no longer writes may still answer checks from memory.
 pub const UNDERWAY_MAX: Duration = Duration::from_secs(20);
-/// How long a start waits for all of its disks to open. A disk that was stopped in order takes a second or two.
+/// Maximum time that startup waits for all disks to open. A disk that was shut down cleanly takes a second or
+/// two.
 pub const OPEN_MAX: Duration = Duration::from_secs(20);
 /// The pause before a disk is opened again, after this process had no file descriptors or memory for it.
 pub const SHORTAGE_PAUSE: Duration = Duration::from_secs(1);
-/// How long a heartbeat waits for new disks to be made. Even with the pause before it, it then comes before the other
-/// disks are stale.
+/// Maximum time that a heartbeat waits for new disks to be formatted. Even after the heartbeat interval plus
+/// this wait, the heartbeat arrives before the other disks become stale.
 pub const MAKE_MAX: Duration = Duration::from_secs(2);
-/// How long heartbeats leave out a disk that the cluster has refused. With it, they would be refused as a whole.
+/// How long heartbeats omit a disk that the cluster has rejected. A heartbeat that included the disk would be
+/// rejected as a whole.
 pub const REFUSED_PAUSE: Duration = Duration::from_secs(2);
 /// How long requests in flight may take when the service stops.
 pub const DRAIN_MAX: Duration = Duration::from_secs(10);
 
-/// The most segments that each disk keeps open …
+/// Maximum number of segments that each disk keeps open.
 pub const OPEN_SEGMENTS_MAX: usize = 128;
-/// … and the fewest, if the process has many disks and may open few files.
+/// Number of segments that each disk may keep open even if the process has many disks and a low limit on open
+/// files.
 const OPEN_SEGMENTS_MIN: usize = 4;
 
-/// How many segments each disk keeps open, in a process with this many disks that may open `descriptors` files. All
-/// disks together use a quarter of the files; connections may use half.
+/// Returns how many segments each disk keeps open, in a process with `disks` disks that may open
+/// `descriptors` files. All disks together use a quarter of the descriptors; connections may use half.
 pub fn open_segments_max(disks: usize, descriptors: usize) -> usize {
     (descriptors / 4 / disks.max(1)).clamp(OPEN_SEGMENTS_MIN, OPEN_SEGMENTS_MAX)
 }
 
-/// How many blocks each disk takes, in a process with this many disks. `budget` is the setting `--index-memory`.
+/// Returns how many blocks each disk accepts, in a process with `disks` disks. `budget` is the setting
+/// `--index-memory`.
 pub fn blocks_max(budget: Option<u64>, disks: usize) -> usize {
     eggs_blockd_core::index::blocks_max(budget, eggs_daemon::memory::of_host(), disks)
 }
 
-/// How many bytes compaction moves at once, in addition to one larger block …
+/// Number of bytes that compaction moves in one batch, in addition to one larger block.
 pub const COMPACTION_BATCH_BYTES: u64 = 4 << 20;
-/// … and in one second: a tenth of a slow disk's time.
+/// Number of bytes that compaction moves per second. This takes a tenth of a slow disk's time.
 pub const COMPACTION_BYTES_PER_SECOND: u64 = 32 << 20;
-/// How often to check whether a disk needs compaction …
+/// How often to check whether a disk needs compaction.
 pub const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(2);
-/// … and the pause after a failure.
+/// The pause after disk maintenance has failed.
 pub const MAINTENANCE_PAUSE: Duration = Duration::from_secs(60);
 
-/// The most blocks or ranges in one request: as many of the smallest as fit in a message.
+/// Maximum number of blocks or ranges in one request: as many of the smallest blocks as fit in a message.
 pub const BATCH_BLOCKS_MAX: usize = 8192;
-/// The most bytes of all blocks in one such request.
+/// Maximum total size of the blocks in one batch request.
 pub const BATCH_BYTES_MAX: usize = 8 << 20;
-/// The most bytes that all such requests may hold together. More are refused as busy.
+/// Maximum number of bytes that all batch requests hold together. Further requests are rejected as busy.
 pub const BATCHES_BYTES_MAX: usize = 128 << 20;
-/// Requests with the contents of several blocks that are received or handled at the same time. Others wait unread.
+/// Maximum number of batch requests with block contents that are received or handled concurrently. Further
+/// requests wait unread.
 pub const BATCHES_RECEIVED_MAX: usize = 32;
-/// Blocks of one disk that are checked at the same time, since a scrub must leave the disk to its readers.
+/// Maximum number of blocks of one disk that are checked concurrently. It is low because a scrub must not
+/// starve the disk's readers.
 pub const CHECKS_PER_DISK_MAX: usize = 2;
-/// A request for checks is answered after this time, with the results so far.
+/// Time after which a request to check blocks is answered with the results so far.
 pub const CHECK_REQUEST_MAX: Duration = Duration::from_secs(5);
 
-/// Requests about backups that are received or handled at the same time. A janitor sends one for each place.
+/// Maximum number of backup requests that are received or handled concurrently. A janitor sends one for each
+/// place (a disk or bucket that stores backups).
 pub const BACKUPS_RECEIVED_MAX: usize = 16;
-/// The names in one page of a disk's backups: less than a megabyte.
+/// Maximum number of names in one page of a disk's backup listing, which keeps the page below a megabyte.
 pub const BACKUP_NAMES_MAX: usize = 16 << 10;
 
-/// Bytes of blocks that wait for one bucket: a dozen spans of the usual size.
+/// Maximum total size of the blocks that wait for upload to one bucket: a dozen spans of the usual size.
 pub const BUCKET_UPLOADS_BYTES_MAX: usize = 512 << 20;
-/// Requests to one bucket at a time, and those of them that are for one request about several blocks.
+/// Maximum number of concurrent requests to one bucket. A single batch request may use `BUCKET_BATCH_MAX` of
+/// them.
 pub const BUCKET_REQUESTS_MAX: usize = 256;
 pub const BUCKET_BATCH_MAX: usize = 64;
 

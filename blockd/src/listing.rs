@@ -10,11 +10,11 @@ use crate::service::{Service, reply_header};
 use crate::store::Store;
 use crate::transfer::outcome;
 
-/// As many as a bucket gives.
+/// Number of blocks in one page of a listing, the same as a bucket returns.
 const PAGE_BLOCKS: usize = 1000;
 
 impl Service {
-    /// A page of the objects in a bucket, or of the blocks on a disk.
+    /// Returns one page of the objects in a bucket, or of the blocks on a disk.
     pub async fn list(&self, request: pb::ListObjectsRequest) -> pb::ListObjectsReply {
         let listed = async {
             self.check_request(request.header.as_ref())?;
@@ -41,7 +41,7 @@ impl Service {
     }
 }
 
-/// A page is named by the last block before it.
+/// Returns one page of a disk's blocks. The page token is the id of the last block of the previous page.
 fn page(store: &Store, mut request: pb::ListObjectsRequest) -> pb::ListObjectsReply {
     let first = u64::from_str_radix(&request.page, 16).map_or(0, |last| last.saturating_add(1));
     request.ranges.sort_by_key(|range| range.start);

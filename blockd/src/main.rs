@@ -33,10 +33,12 @@ fn main() -> ExitCode {
 
 async fn serve(args: BlockdArgs, stop: CancellationToken) -> anyhow::Result<()> {
     let disks = args.disks.configs(&args.host).map_err(anyhow::Error::msg)?;
-    // Formatted disks are served even if shuckle does not answer: the secret knows whether the cluster is closed.
+    // Formatted disks are served even if shuckle does not answer: the secret knows whether the cluster is
+    // closed.
     let mut result = serve_cluster(&args, known_cluster(&disks), &stop).await;
     if matches!(join_error(&result), Some(JoinError::AnotherCluster { .. })) {
-        // That cluster takes the disks over if it was restored from theirs. Otherwise the refusal names the first of them.
+        // That cluster takes the disks over if it was restored from theirs. Otherwise the refusal names the
+        // first of them.
         result = serve_cluster(&args, None, &stop).await;
     }
     match join_error(&result) {
@@ -49,9 +51,11 @@ fn join_error(result: &anyhow::Result<()>) -> Option<&JoinError> {
     result.as_ref().err()?.downcast_ref()
 }
 
-/// Learns the registries of hosts that have joined later, which heartbeats need when the listed ones are down. It never ends.
+/// Learns the registries of hosts that have joined later, which heartbeats need when the listed ones are
+/// down. It never ends.
 ///
-/// The whole map of a busy cluster changes all the time, and its routes do not. So the map is fetched only when the voters have changed.
+/// The whole map of a busy cluster changes all the time, and its routes do not. So the map is fetched only
+/// when the voters have changed.
 async fn follow_registries(registry: &Registry) {
     let mut known_version = 0;
     let mut learned: Vec<String> = Vec::new();

@@ -1,4 +1,5 @@
-//! Disks and buckets without a daemon, for a restore: it reads their backups, and then takes them over (BK-5).
+//! Access to disks and buckets without a daemon. A restore uses this to read their backups, and then to take
+//! them over (BK-5).
 
 mod bucket;
 mod disk;
@@ -15,18 +16,19 @@ pub use self::disk::{OfflineDisk, Peeked, peek};
 use crate::bucket::identity::Unusable;
 use crate::store::OpenProblem;
 
-/// Why a disk or a bucket cannot be opened or taken over. The text does not name it.
+/// The reason why a disk or a bucket cannot be opened or taken over. The message does not include its path or
+/// address.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum OfflineError {
-    /// The folder is missing, or has no identity.
+    /// The directory is missing, or has no identity.
     #[error("it is not a disk of EggsFS")]
     NotADisk,
     #[error("{}", OpenProblem::InUse)]
     InUse,
     #[error("{0}")]
     Damaged(String),
-    /// A later version has written its identity.
+    /// The identity was written by a newer version.
     #[error("{0}")]
     Newer(String),
     #[error("it has no object 'identity', so no cluster has used it as a disk")]
@@ -35,7 +37,7 @@ pub enum OfflineError {
     KeyMissing,
     #[error("{}", Unusable::WrongKey)]
     WrongKey,
-    /// The same or a later restore has given it to another cluster.
+    /// Another cluster owns the disk or bucket, through the same restore or a later one.
     #[error("{0}")]
     TakenOver(String),
     #[error("{0}")]
@@ -76,7 +78,8 @@ impl From<eggs_cloud::Error> for OfflineError {
     }
 }
 
-/// Whether the `cluster` with this `map` owns the disk at `path`, or would take it over. False if no disk is there.
+/// Returns whether `cluster`, given its `map`, owns the disk at `path` or would take it over. Returns false
+/// if there is no disk.
 #[doc(hidden)]
 pub fn is_usable_by(path: &Path, cluster: ClusterId, map: &pb::ClusterMapReply) -> bool {
     OfflineDisk::borrow(path).is_ok_and(|disk| {
@@ -84,7 +87,7 @@ pub fn is_usable_by(path: &Path, cluster: ClusterId, map: &pb::ClusterMapReply) 
     })
 }
 
-/// The owner after a takeover by `new`. Its count never falls.
+/// Returns the owner after a takeover by `new`. The restore count never decreases.
 fn next_owner(present: Owner, new: Owner) -> Result<Owner, OfflineError> {
     match decide(present, new, true) {
         Verdict::Use => Ok(Owner { restores: present.restores.max(new.restores), ..new }),

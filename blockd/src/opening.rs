@@ -1,4 +1,4 @@
-//! Opens all disks of a process at once, so that a slow one does not delay the others (BL-9).
+//! Opens all disks of a process concurrently, so that a slow disk does not delay the others (BL-9).
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
@@ -12,14 +12,15 @@ use crate::disk::{Disk, DiskConfig, Ids};
 use crate::limits::{CHECK_MAX, OPEN_MAX, blocks_max, open_segments_max};
 use crate::store::{OpenError, OpenProblem, check_owner, owned_identity};
 
-/// What each path has; `None` where there is no disk, or none that answers.
+/// The identity and owner found at each path, or `None` where there is no disk or the disk is unresponsive.
 type Identities = Vec<Option<(Identity, Owner)>>;
 
-/// What to do if there are disks, but only of other clusters.
+/// The action to take if all formatted disks belong to other clusters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Foreign {
     Refuse,
-    /// Open and format nothing until the cluster has said whether it was restored from theirs.
+    /// Do not open or format any disk until this cluster has reported whether it was restored from the disks'
+    /// cluster.
     Wait,
 }
 
@@ -30,8 +31,8 @@ pub(crate) enum Opened {
     Later,
 }
 
-/// The cluster that the formatted disks belong to. `None` if no disk is formatted, or if they belong to several
-/// clusters. Changes nothing.
+/// Returns the cluster that the formatted disks belong to, or `None` if no disk is formatted or they belong
+/// to several clusters. Changes nothing.
 pub fn known_cluster(disks: &[DiskConfig]) -> Option<ClusterId> {
     let identities = identities(&paths(disks));
     let mut known = identities.iter().flatten().map(|(_, owner)| owner.cluster);
@@ -39,11 +40,11 @@ pub fn known_cluster(disks: &[DiskConfig]) -> Option<ClusterId> {
     known.all(|other| other == first).then_some(first)
 }
 
-/// Refuses disks of another cluster if none belongs to this one: then the cluster is the wrong one, and no disk should
-/// be formatted for it. Changes nothing.
+/// Fails if there are disks of another cluster and none of this cluster. In that case the process was pointed
+/// at the wrong cluster, and no disk should be formatted for it. Changes nothing.
 ///
 /// # Errors
-/// The first of these disks.
+/// The error for the first disk of another cluster.
 pub fn refuse_other_cluster(disks: &[DiskConfig], ours: ClusterId) -> Result<(), OpenError> {
     let paths = paths(disks);
     refuse_foreign(&paths, &identities(&paths), ours)
@@ -75,10 +76,10 @@ fn refuse_same_paths(disks: &[DiskConfig]) -> Result<(), OpenError> {
     Ok(())
 }
 
-/// The disks of a process, not opened yet.
+/// Creates the disks of a process without opening them.
 ///
 /// # Errors
-/// If one is given twice.
+/// Fails if a path is given twice.
 pub(crate) fn prepare(disks: Vec<DiskConfig>, cluster: ClusterId) -> Result<Vec<Arc<Disk>>, OpenError> {
     refuse_same_paths(&disks)?;
     let ids = Ids::default();
@@ -93,10 +94,11 @@ pub(crate) fn prepare(disks: Vec<DiskConfig>, cluster: ClusterId) -> Result<Vec<
     Ok(disks.into_iter().map(disk).collect())
 }
 
-/// Opens the disks, and makes new ones where the settings allow it. Slow ones are served later, when they are open.
+/// Opens the disks, and formats new ones where the settings allow it. Slow disks are served later, once they
+/// are open.
 ///
 /// # Errors
-/// If no disk can be served, and one of them needs people.
+/// Fails if no disk can be served and at least one disk needs an administrator.
 pub(crate) fn open_all(
     disks: &[Arc<Disk>],
     cluster: ClusterId,
@@ -106,14 +108,15 @@ pub(crate) fn open_all(
     let identities = identities(&paths);
     let is_borrowing = disks.iter().any(|disk| disk.config().options.is_borrowed);
     if !is_borrowing && let Err(error) = refuse_foreign(&paths, &identities, cluster) {
-        // A cluster never gets a disk back that a restore has taken from it.
+        // A cluster never gets back a disk that a restore has taken from it.
         let may_be_restored = identities.iter().flatten().any(|(identity, _)| identity.cluster != cluster);
         return if foreign == Foreign::Wait && may_be_restored { Ok(Opened::Later) } else { Err(error) };
     }
-    // Of two copies, the first one in the settings is served, whichever opens sooner.
+    // If two disks are copies of each other, serve the first one in the settings, regardless of which opens
+    // sooner.
     for (disk, found) in disks.iter().zip(&identities) {
         if let Some((identity, _)) = found.as_ref().filter(|(_, owner)| owner.cluster == cluster) {
-            // If this fails, the opening says why.
+            // If the claim fails, opening the disk reports the reason.
             let _ = disk.claim(identity);
         }
     }
@@ -135,10 +138,10 @@ pub(crate) fn open_all(
     }
 }
 
-/// Takes over the disks that the cluster with this map may take over, and opens all.
+/// Takes over the disks that `map` allows the cluster to take over, and then opens all disks.
 ///
 /// # Errors
-/// As [`open_all`].
+/// Same as [`open_all`].
 pub(crate) fn take_over_and_open(
     disks: &[Arc<Disk>],
     cluster: ClusterId,
@@ -164,8 +167,8 @@ fn identities(paths: &[Arc<Path>]) -> Identities {
     at_once(paths, CHECK_MAX, owned_identity).into_iter().map(Option::flatten).collect()
 }
 
-/// Works on all of them at once. Work that takes longer than `max` continues in the background, and its result is
-/// `None` here.
+/// Runs `work` on all disks concurrently. Work that takes longer than `max` continues in the background, and
+/// its result is returned as `None`.
 fn at_once<D, T>(
     disks: &[Arc<D>],
     max: Duration,
@@ -182,7 +185,7 @@ where
         let tell = told.clone();
         let in_thread = work.clone();
         let begun = std::thread::Builder::new().name("open-disk".to_owned()).spawn(move || {
-            // After a long time, nobody waits for the result.
+            // The receiver is dropped after the deadline.
             let _ = tell.send(in_thread(&there));
         });
         if begun.is_err() {

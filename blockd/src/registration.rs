@@ -1,4 +1,4 @@
-//! The reports to shuckle, with every heartbeat.
+//! Reports the state of the disks to shuckle (the registry) with every heartbeat.
 
 use std::collections::BTreeSet;
 use std::pin::pin;
@@ -25,10 +25,10 @@ use crate::telemetry;
 const PROBLEM_BYTES_MAX: usize = 1000;
 /// How often the cluster is asked about a missing disk, which may have been forgotten meanwhile.
 const ASK_INTERVAL: Duration = Duration::from_secs(10);
-/// The pause before a service whose disks wait for the map asks again.
+/// The pause before a service whose disks wait for the cluster map requests the map again.
 const MAP_PAUSE: Duration = Duration::from_millis(200);
 
-/// The last request about the places of missing disks.
+/// The last query to the cluster about the paths of missing disks.
 #[derive(Debug, Clone)]
 struct Asked {
     at: Instant,
@@ -36,10 +36,10 @@ struct Asked {
 }
 
 impl Service {
-    /// Registers the disks at `address` with shuckle and reports their state until `stop`.
+    /// Registers the disks at `address` with shuckle and reports their state until `stop` is cancelled.
     ///
     /// # Errors
-    /// Those that no retry solves.
+    /// Only errors that a retry cannot fix.
     pub fn run_registration<'a>(
         &'a self,
         registry: &'a Registry,
@@ -87,11 +87,11 @@ impl Service {
         })
     }
 
-    /// After [`Service::open_or_wait`]: takes over the disks that a restored cluster lists, and opens all. It waits for the registry
-    /// only if no disk was opened.
+    /// Takes over the disks that a restored cluster lists, and opens all disks. Call this after
+    /// [`Service::open_or_wait`]. Waits for the registry only if no disk was opened.
     ///
     /// # Errors
-    /// As [`Service::open`].
+    /// Same as [`Service::open`].
     pub fn take_over_disks<'a>(&'a self, registry: &'a Registry) -> BoxFuture<'a, Result<(), OpenError>> {
         Box::pin(async move {
             if !self.is_waiting() {
@@ -100,7 +100,7 @@ impl Service {
             let map = loop {
                 match registry.map(true).await {
                     Ok(map) => break map,
-                    // A cluster that refuses this host gets no disk.
+                    // A cluster that rejects this host may not take over any disk, so use an empty map.
                     Err(error) if error.is_fatal() => break pb::ClusterMapReply::default(),
                     Err(_) => tokio::time::sleep(MAP_PAUSE).await,
                 }
@@ -114,8 +114,8 @@ impl Service {
         })
     }
 
-    /// Serves the buckets until this is dropped. It ends only if one that is new to the cluster cannot be used, or the key of one is
-    /// missing or wrong, and then says why.
+    /// Serves the buckets until the future is dropped. The future completes, with the reason, only if a
+    /// bucket that is new to the cluster is unusable, or if a bucket's key is missing or wrong.
     pub fn run_buckets<'a>(&'a self, registry: &'a Registry, secret: &'a Secret) -> BoxFuture<'a, String> {
         Box::pin(async move {
             match try_join_all(self.buckets().iter().map(|bucket| bucket.watch(registry, secret))).await {
@@ -125,8 +125,9 @@ impl Service {
         })
     }
 
-    /// Handles the answer to a heartbeat about these disks. Returns true if the next one should leave out some of them,
-    /// since the cluster would refuse the others with them.
+    /// Handles the reply to a heartbeat that reported the disks in `reported`. Returns true if the next
+    /// heartbeat should omit some of them, because including them would make the cluster reject the other
+    /// disks too.
     fn answered(&self, told: &BTreeSet<u64>, refusal: Option<&pb::Error>) -> bool {
         let why = refusal.map(|error| &error.message[..]);
         let meant = |id: &&u64| refusal.is_none_or(|error| error.block_services.contains(id));
@@ -139,15 +140,16 @@ impl Service {
         !meant.is_empty() && meant.len() < told.len()
     }
 
-    /// Makes a heartbeat. It contains disks that were lost before this process started, once the cluster has named
-    /// their ids. It leaves out disks that the cluster refused a moment ago, since the cluster would refuse the others with them.
+    /// Builds a heartbeat. It includes disks that were lost before this process started, once the cluster has
+    /// supplied their ids. It omits disks that the cluster rejected recently, because including them would
+    /// make the cluster reject the other disks too.
     pub fn registration(&self, address: &str) -> pb::RegisterBlockServices {
         let mut block_services = self.reports();
         block_services.iter().for_each(telemetry::disk);
         let disks = self.disks().iter().filter(|disk| disk.is_refused()).map(|disk| disk.id());
         let buckets = self.buckets().iter().filter(|bucket| bucket.is_refused()).map(|bucket| bucket.id());
         let refused = disks.chain(buckets).flatten().map(|id| id.0).collect::<BTreeSet<_>>();
-        // If there is no other disk, the refused ones are reported all the time.
+        // If all disks were rejected, keep reporting them in every heartbeat.
         if block_services.iter().any(|report| !refused.contains(&report.id)) {
             block_services.retain(|report| !refused.contains(&report.id));
         }
@@ -169,8 +171,8 @@ impl Service {
         }
     }
 
-    /// The reports about all disks with known ids. Disks that share their space report equal parts of it, so that the
-    /// cluster's sum is right.
+    /// Returns the reports for all disks with known ids. Disks that share their space each report an equal
+    /// part of it, so that the cluster's total is correct.
     pub(crate) fn reports(&self) -> Vec<pb::BlockServiceReport> {
         let reports: Vec<_> = self.disks().iter().map(|disk| (disk, disk.report())).collect();
         let tenants = reports
@@ -211,10 +213,11 @@ impl Service {
         told.chain(self.buckets().iter().filter_map(|bucket| bucket.report())).collect()
     }
 
-    /// Asks the cluster about places without a disk: the ids of disks that were gone before this process started,
-    /// where a new disk may be made, and which disks of another cluster are taken over.
+    /// Asks the cluster about the paths that have no disk. The reply determines the ids of disks that were
+    /// lost before this process started, where a new disk may be formatted, and which disks of another
+    /// cluster are taken over.
     async fn settle(&self, registry: &Registry, address: &str, asked: &Mutex<Option<Asked>>) {
-        // A disk that is being checked or made may hang.
+        // Skip disks that are being checked or formatted, because they may hang.
         let is_vacant = |disk: &&Arc<Disk>| disk.is_missing() && !disk.is_looked_at();
         let missing: Vec<_> = self.disks().iter().filter(is_vacant).cloned().collect();
         let before = asked.lock().clone();
@@ -240,12 +243,12 @@ impl Service {
             }
             is_new.then(|| tokio::task::spawn_blocking(move || disk.make_new()))
         });
-        // A disk that hangs must not delay the heartbeat of the others.
+        // A hung disk must not delay the heartbeat for the other disks.
         let _ = tokio::time::timeout(MAKE_MAX, join_all(made)).await;
     }
 }
 
-/// Cuts long paths, since the registry accepts no more than a kibibyte.
+/// Truncates a problem description, which may contain long paths, because the registry accepts at most 1 KiB.
 fn shortened(mut problem: String) -> String {
     problem.truncate(problem.floor_char_boundary(PROBLEM_BYTES_MAX));
     problem

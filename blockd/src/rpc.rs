@@ -1,4 +1,5 @@
-//! gRPC around the [`Service`]. Every refusal is in the reply; a gRPC status means a problem of the transport.
+//! The gRPC layer of the [`Service`]. Rejections are returned inside the reply; a gRPC status indicates a
+//! transport problem.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -28,12 +29,13 @@ use crate::service::Service;
 use crate::tickets::Tickets;
 
 impl Service {
-    /// Its routes, to be merged with others on one port. In an open cluster, they answer no request about backups.
+    /// Returns the service's routes, to be merged with other routes on one port. In an open cluster, these
+    /// routes reject all backup requests.
     pub fn router(&self) -> axum::Router {
         self.routes(None)
     }
 
-    /// The same for a cluster with this secret, whose daemons may ask for backups.
+    /// Like `router`, but for a cluster with the given secret, whose daemons may send backup requests.
     pub fn router_with(&self, secret: &Secret) -> axum::Router {
         self.routes(Some(secret.clone()))
     }
@@ -56,23 +58,26 @@ impl Service {
 
 struct Admission {
     secret: Option<Secret>,
-    /// Places for requests that are long messages.
+    /// Limits the number of large batch requests that are received concurrently.
     batches: Semaphore,
     backups: Semaphore,
 }
 
 impl Admission {
-    /// The daemon that shows its pass. The port of an open cluster looks at no pass.
+    /// Returns the caller if the request carries a daemon's pass (access token). This check is needed because
+    /// the port of an open cluster ignores passes.
     fn daemon(&self, request: &axum::extract::Request) -> Option<Caller> {
         let shown = std::str::from_utf8(shown_pass(request.headers())?).ok()?;
         Some(self.secret.as_ref()?.gate().open(shown)?.caller()).filter(Caller::is_daemon)
     }
 }
 
-/// Decides about a request before it is read: whether its caller may ask for it (WI-8), and whether there is room.
+/// Admits or rejects a request before its body is read. Checks that the caller is authorized (WI-8), and that
+/// there is capacity.
 ///
-/// A request with the contents of many blocks is assembled in memory before our code sees it. So it gets its place
-/// before it is read, and until then it waits at the sender, behind the window of its stream (BL-9).
+/// A request with the contents of many blocks is assembled in memory before our code sees it. It therefore
+/// acquires its slot before it is read. Until then it waits at the sender, held back by the flow control
+/// window of its stream (BL-9).
 async fn admitted(
     State(admission): State<Arc<Admission>>,
     request: axum::extract::Request,
@@ -84,7 +89,8 @@ async fn admitted(
     };
     let daemon = if needs.secret { admission.daemon(&request) } else { None };
     let caller = daemon.unwrap_or_else(|| caller_of(request.extensions()));
-    // The other calls are about single blocks, for which they need tickets or certificates.
+    // Calls other than `Stats` and `List` concern individual blocks, for which the caller needs tickets or
+    // certificates.
     let may_by_grant = caller.has_grant(needs.role) && !matches!(call, "Stats" | "List");
     if !caller.may(needs, false) && !may_by_grant {
         audit::refused(&caller, call, "");
@@ -103,7 +109,7 @@ async fn admitted(
     timeout(TRANSFER_MAX, next.run(request)).await.unwrap_or_else(|_| busy())
 }
 
-/// Answers the two calls that stream a block, and leaves the others to tonic.
+/// Handles the two calls that stream a block, and passes all other calls to tonic.
 #[derive(Clone)]
 struct WithoutCopies(Service, BlockServiceServer<Rpc>);
 

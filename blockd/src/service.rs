@@ -1,4 +1,4 @@
-//! The requests, as plain functions of messages, so that any transport can serve them.
+//! The request handlers, written as plain functions on messages so that any transport can serve them.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -33,19 +33,20 @@ use crate::store::{OpenError, segment_path};
 use crate::telemetry;
 use crate::transfer::{forward, give, next_part, outcome, receive, send};
 
-/// The pause before the next check whether the threads have closed the disks.
+/// Interval at which shutdown checks whether all threads have released the disks.
 const RELEASE_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The settings of a block service.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// Empty folders are formatted for it; disks of another one are refused.
+    /// The cluster for which empty directories are formatted. Disks of another cluster are rejected.
     pub cluster: ClusterId,
-    /// At least one, unless there are buckets.
+    /// The disks to serve. There must be at least one, unless there are buckets.
     pub disks: Vec<DiskConfig>,
 }
 
-/// Serves the blocks of a set of disks. Cheap to clone; ends with [`Service::stop`] or the last clone.
+/// Serves the blocks of a set of disks. Cheap to clone. Shuts down on [`Service::stop`], or when the last
+/// clone is dropped.
 #[derive(Debug, Clone)]
 pub struct Service {
     inner: Arc<Inner>,
@@ -54,21 +55,22 @@ pub struct Service {
 #[derive(Debug)]
 struct Inner {
     cluster: ClusterId,
-    /// Random, to distinguish this process from one that has, or had, copies of its disks.
+    /// A random id that distinguishes this process from another one that has, or had, copies of its disks.
     boot: u64,
     disks: Vec<Arc<Disk>>,
-    /// They are not opened before [`Service::take_over_disks`].
+    /// Whether the disks remain closed until [`Service::take_over_disks`] is called.
     is_waiting: AtomicBool,
     buckets: Vec<Arc<Bucket>>,
     meter: Arc<Meter>,
     writes: Arc<Semaphore>,
     reads: Arc<Semaphore>,
     waiting_writes: Semaphore,
-    /// Reads are counted separately, so that many writers do not keep readers away.
+    /// Limits the number of waiting reads. Reads are counted separately, so that many writers cannot crowd
+    /// out readers.
     waiting_reads: Semaphore,
-    /// Bytes that requests of several blocks hold.
+    /// Limits the bytes that batch requests hold in memory.
     batches: Arc<Semaphore>,
-    /// As in [`pb::BlockStatsReply`].
+    /// The load counters that are reported in [`pb::BlockStatsReply`].
     users_bytes: AtomicU64,
     upkeep_bytes: AtomicU64,
     last_report: LastReport,
@@ -77,7 +79,8 @@ struct Inner {
     _close_on_drop: DropGuard,
 }
 
-/// A place among the blocks in flight, of the disk and of the process.
+/// Permission to transfer one block, counted against both the disk's and the process's limit on blocks in
+/// flight.
 #[derive(Debug)]
 pub(crate) struct Slot {
     _disk: OwnedSemaphorePermit,
@@ -85,29 +88,31 @@ pub(crate) struct Slot {
 }
 
 impl Service {
-    /// Opens the disks, makes new ones where the settings allow it, and begins to check them. Must be called in a tokio
-    /// runtime.
+    /// Opens the disks, formats new ones where the settings allow it, and starts monitoring them. Must be
+    /// called in a tokio runtime.
     ///
     /// # Errors
-    /// If no disk can be served, and one of them needs people: it is in use, of another cluster, newer, damaged, or not
-    /// ours. If other disks can be served, such a disk is lost, and searched for.
+    /// Fails if no disk can be served and at least one disk needs an administrator, because it is in use,
+    /// belongs to another cluster, has a newer format, is damaged, or is not an EggsFS disk. If other disks
+    /// can be served, such a disk is treated as lost, and the service keeps trying to open it.
     pub fn open(config: Config) -> Result<Service, OpenError> {
         Service::open_with(config, Vec::new())
     }
 
-    /// The same with buckets beside the disks. They are served while [`Service::run_buckets`] runs.
+    /// Like `open`, but with buckets in addition to the disks. The buckets are served while
+    /// [`Service::run_buckets`] runs.
     ///
     /// # Errors
-    /// As [`Service::open`].
+    /// Same as [`Service::open`].
     pub fn open_with(config: Config, buckets: Vec<eggs_cloud::Bucket>) -> Result<Service, OpenError> {
         Service::new(config, buckets, Foreign::Refuse)
     }
 
-    /// The same for a cluster that may have been restored: if all formatted disks are of other clusters, none is opened or made before
-    /// [`Service::take_over_disks`].
+    /// Like `open_with`, but for a cluster that may have been restored. If all formatted disks belong to
+    /// other clusters, no disk is opened or formatted before [`Service::take_over_disks`].
     ///
     /// # Errors
-    /// As [`Service::open`].
+    /// Same as [`Service::open`].
     pub fn open_or_wait(config: Config, buckets: Vec<eggs_cloud::Bucket>) -> Result<Service, OpenError> {
         Service::new(config, buckets, Foreign::Wait)
     }
@@ -119,7 +124,7 @@ impl Service {
         let closing = CancellationToken::new();
         let mut monitors = JoinSet::new();
         for disk in &disks {
-            // These end when the service closes, and do not wait for a hung disk then.
+            // These tasks end when the service closes, without waiting for a hung disk.
             let maintenance = maintain(Arc::clone(disk), closing.clone());
             monitors.spawn(closing.clone().run_until_cancelled_owned(monitor(Arc::clone(disk))));
             monitors.spawn(closing.clone().run_until_cancelled_owned(maintenance));
@@ -128,7 +133,7 @@ impl Service {
         Ok(Service {
             inner: Arc::new(Inner {
                 cluster,
-                // Without entropy it is 0, which means unknown.
+                // If no entropy is available, use 0, which means unknown.
                 boot: getrandom::u64().unwrap_or(0),
                 disks,
                 is_waiting: AtomicBool::new(opened == Opened::Later),
@@ -149,12 +154,12 @@ impl Service {
         })
     }
 
-    /// The cluster it serves.
+    /// Returns the id of the cluster that the service belongs to.
     pub fn cluster(&self) -> ClusterId {
         self.inner.cluster
     }
 
-    /// Whether its disks wait for [`Service::take_over_disks`].
+    /// Returns whether the disks are waiting for [`Service::take_over_disks`].
     pub fn is_waiting(&self) -> bool {
         self.inner.is_waiting.load(Ordering::Relaxed)
     }
@@ -171,13 +176,13 @@ impl Service {
         &self.inner.meter
     }
 
-    /// The number of blocks that are being written to a disk; for tests.
+    /// Returns the number of blocks that are being written to a disk. For tests.
     pub fn arriving(&self, service: BlockServiceId) -> usize {
         self.disk(service.0)
             .map_or(0, |disk| for_memory(WRITES_PER_DISK_MAX) - disk.writes.available_permits())
     }
 
-    /// The file of a block, and its place there; for tests.
+    /// Returns the segment file of a block and the block's extent in that file. For tests.
     pub fn place_of(&self, service: BlockServiceId, block: BlockId) -> Option<(PathBuf, Extent)> {
         let disk = self.disk(service.0).ok()?;
         let place = disk.store().ok()?.read(block).ok()?.place();
@@ -200,7 +205,7 @@ impl Service {
         self.inner.buckets.iter().find(|bucket| bucket.id() == Some(BlockServiceId(service)))
     }
 
-    /// For `/healthz`: an error if every disk is lost or refused.
+    /// Returns the check for `/healthz`, which fails if every disk is lost or rejected.
     pub fn health(&self) -> impl Fn() -> Result<(), String> + Send + Sync + 'static {
         let inner = Arc::downgrade(&self.inner);
         move || {
@@ -214,7 +219,7 @@ impl Service {
         }
     }
 
-    /// Accepts no new requests, lets those in flight finish for a while, and closes the disks.
+    /// Stops accepting requests, gives the requests in flight some time to finish, and closes the disks.
     pub async fn stop(&self) {
         let inner = &self.inner;
         inner.closing.cancel();
@@ -234,11 +239,11 @@ impl Service {
                 sleep(RELEASE_INTERVAL).await;
             }
         };
-        // This does not wait for a hung disk.
+        // The timeout avoids waiting for a hung disk.
         let _ = timeout(CHECK_INTERVAL, released).await;
     }
 
-    /// Writes a block from a start message and its data. Answers once the block is durable (BL-1).
+    /// Writes a block from a start message followed by its data. Replies once the block is durable (BL-1).
     pub async fn write<S, E>(&self, messages: S) -> pb::WriteBlockReply
     where
         S: Stream<Item = Result<pb::WriteBlockRequest, E>> + Unpin,
@@ -297,11 +302,11 @@ impl Service {
             })
         };
         let forwarded = forward(&mut messages, &pieces, admission.size, deadline).await;
-        // The thread ends with the queue, whether the block is complete or not.
+        // Closing the queue ends the writer thread, whether or not the block is complete.
         drop(pieces);
         let result = outcome(task, deadline, what).await;
         match (forwarded, result) {
-            // Why the data ended early is more useful than that it did.
+            // Report why the data ended early, which is more useful than the size mismatch.
             (Err(refusal), Err(Refusal { code: BlockError::WrongSize, .. })) => Err(refusal),
             (_, result) => result,
         }
@@ -311,7 +316,7 @@ impl Service {
     pub fn fetch(&self, request: pb::FetchBlockRequest) -> mpsc::Receiver<pb::FetchBlockReply> {
         let (pieces, receiver) = mpsc::channel(PIECES_QUEUED);
         let service = self.clone();
-        // The task ends with the receiver, or at its deadlines.
+        // The task ends when the receiver is dropped or a deadline passes.
         tokio::spawn(async move {
             let begun = Instant::now();
             let result = service.try_fetch(&request, &pieces).await;
@@ -363,7 +368,7 @@ impl Service {
         outcome(task, deadline, || format!("block {block}")).await
     }
 
-    /// The contents of the disks in numbers, from memory.
+    /// Returns statistics about the contents of the disks. The values come from memory.
     pub fn stats(&self, request: &pb::BlockStatsRequest) -> pb::BlockStatsReply {
         let checked = check_header(request.header.as_ref(), self.inner.cluster);
         let block_services = match checked {
@@ -387,25 +392,25 @@ impl Service {
         }
     }
 
-    /// The disk with this id.
+    /// Returns the disk with the given block service id.
     pub(crate) fn disk(&self, service: u64) -> Result<Arc<Disk>, Refusal> {
         let id = BlockServiceId(service);
         let disk = self.inner.disks.iter().find(|disk| disk.id() == Some(id));
         disk.cloned().ok_or_else(|| Refusal::new(BlockError::UnknownBlockService, id.to_string()))
     }
 
-    /// Waits for a place to write to a disk.
+    /// Waits for a slot to write to a disk.
     pub(crate) async fn write_place(&self, disk: &Disk) -> Result<Slot, Refusal> {
         place(&self.inner.waiting_writes, &disk.writes, &self.inner.writes).await
     }
 
-    /// Waits for a place to read from a disk.
+    /// Waits for a slot to read from a disk.
     pub(crate) async fn read_place(&self, disk: &Disk) -> Result<Slot, Refusal> {
         place(&self.inner.waiting_reads, &disk.reads, &self.inner.reads).await
     }
 
-    /// Takes memory for a request about several blocks. It does not wait, because the request is in memory already
-    /// (BL-9). A request that needs more than the limit takes all of it.
+    /// Reserves memory for a batch request. Does not wait, because the request is already in memory (BL-9). A
+    /// request that needs more than the limit reserves the whole limit.
     pub(crate) fn batch_memory(&self, bytes: usize) -> Result<OwnedSemaphorePermit, Refusal> {
         let permits = bytes.min(for_memory(BATCHES_BYTES_MAX)) as u32;
         Arc::clone(&self.inner.batches)
@@ -413,7 +418,8 @@ impl Service {
             .map_err(|_| Refusal::new(BlockError::Busy, "too many blocks in flight"))
     }
 
-    /// Counts a request for contents, so that janitors can yield to users (JA-18).
+    /// Counts the bytes of a read or write as user or maintenance load, so that janitors can yield to users
+    /// (JA-18).
     pub(crate) fn count_load(&self, header: Option<&pb::RequestHeader>, bytes: u64) {
         const REQUEST_BYTES_MIN: u64 = 64 << 10;
         let is_upkeep = header.is_some_and(|header| header.is_upkeep);
@@ -423,7 +429,7 @@ impl Service {
         }
     }
 
-    /// Checks what every request must have.
+    /// Checks a request's header, and that the service is not stopping.
     pub(crate) fn check_request(&self, header: Option<&pb::RequestHeader>) -> Result<(), Refusal> {
         check_header(header, self.inner.cluster).map_err(|error| Refusal::new(error, "request"))?;
         if self.inner.closing.is_cancelled() {
@@ -433,12 +439,14 @@ impl Service {
     }
 }
 
-/// Waits for a place for a block in flight, but not long, and not if too many wait already (BL-9).
+/// Acquires a slot for a block in flight. Waits only briefly, and not at all if too many requests are already
+/// waiting (BL-9).
 async fn place(waiting: &Semaphore, disk: &Arc<Semaphore>, total: &Arc<Semaphore>) -> Result<Slot, Refusal> {
     let busy = || Refusal::new(BlockError::Busy, "too many blocks in flight");
     let _waiting = waiting.try_acquire().map_err(|_| busy())?;
     let both = async {
-        // The place of the disk comes first, so that the queue of a hung disk takes no places from the others.
+        // Acquire the disk's permit first, so that requests queued for a hung disk do not hold process-wide
+        // permits.
         let of_disk = Arc::clone(disk).acquire_owned().await.map_err(|_| busy())?;
         let of_total = Arc::clone(total).acquire_owned().await.map_err(|_| busy())?;
         Ok(Slot { _disk: of_disk, _total: of_total })
@@ -475,7 +483,8 @@ async fn monitor(disk: Arc<Disk>) {
     }
 }
 
-/// Frees the space of erased blocks on a disk. `closing` ends a compaction that is under way.
+/// Periodically frees the space of erased blocks on a disk. Cancelling `closing` ends a compaction that is in
+/// progress.
 async fn maintain(disk: Arc<Disk>, closing: CancellationToken) {
     let mut pause = MAINTENANCE_INTERVAL;
     loop {

@@ -1,4 +1,5 @@
-//! The metrics of the block services. They are updated only once per block, because each update looks up its labels.
+//! The metrics of the block services. They are updated only once per block, because each update looks up its
+//! labels.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
@@ -10,7 +11,7 @@ use metrics::{counter, gauge, histogram};
 use crate::disk::Refusal;
 use crate::store::Counters;
 
-/// A request was answered. `name`: its operation.
+/// Records the latency and any error of a completed request. `name` is the operation.
 pub fn done(name: &'static str, begun: Instant, refusal: Option<&Refusal>) {
     histogram!("eggs_block_seconds", "operation" => name).record(begun.elapsed().as_secs_f64());
     if let Some(refusal) = refusal {
@@ -34,8 +35,8 @@ pub fn read(total: &Count, service: BlockServiceId, blocks: u64, bytes: u64) {
     counter!("eggs_block_read_bytes_total", "disk" => disk).increment(bytes);
 }
 
-/// Called with every heartbeat: adds what the disk's store has counted since the last one. A disk that is opened again
-/// counts from 0.
+/// Adds the activity that the disk's store has counted since the last call to the metrics. Called with every
+/// heartbeat. The counters of a reopened disk restart from 0.
 pub fn store(service: BlockServiceId, counters: &Counters, segments: u64) {
     let disk = service.to_string();
     let new = |counter: &AtomicU64| counter.swap(0, Ordering::Relaxed);
@@ -50,7 +51,7 @@ pub fn store(service: BlockServiceId, counters: &Counters, segments: u64) {
     gauge!("eggs_disk_segments", "disk" => disk).set(segments as f64);
 }
 
-/// Called with every heartbeat.
+/// Updates the metrics of a disk from its report. Called with every heartbeat.
 pub fn disk(report: &pb::BlockServiceReport) {
     let disk = BlockServiceId(report.id).to_string();
     gauge!("eggs_disk_capacity_bytes", "disk" => disk.clone()).set(report.capacity_bytes as f64);

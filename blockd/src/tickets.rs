@@ -1,4 +1,5 @@
-//! Which blocks a caller with grants may read: those for which a shard has given it tickets (AR-2, ADR 0055).
+//! Read authorization for callers with grants: they may read only the blocks for which a shard has issued
+//! them tickets (AR-2, ADR 0055).
 
 use axum::http::Extensions;
 use eggs_daemon::audit;
@@ -6,7 +7,7 @@ use eggs_daemon::server::caller_of;
 use eggs_proto::access::{Caller, Role};
 use eggs_proto::{BlockError, ServiceError, pb, ticket};
 
-/// The caller of a request, and what checks its tickets.
+/// The caller of a request, and the key that verifies the caller's tickets.
 #[derive(Debug, Clone)]
 pub(crate) struct Tickets {
     caller: Caller,
@@ -18,7 +19,8 @@ impl Tickets {
         Tickets { caller: caller_of(extensions), key: extensions.get().copied() }
     }
 
-    /// The answer to the whole request, unless the caller may read all of these blocks. It does not say whether they exist.
+    /// Returns the error for the whole request, unless the caller may read all of `blocks`. The error does
+    /// not reveal whether the blocks exist.
     pub fn refusal(
         &self,
         call: &str,

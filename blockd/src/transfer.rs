@@ -1,5 +1,5 @@
-//! One block between the network and the disk. A task handles the network and a blocking thread the disk, with a short
-//! bounded queue of pieces between them. Every wait has a bound (BL-9).
+//! Transfers one block between the network and the disk. A task handles the network and a blocking thread
+//! handles the disk, with a short bounded queue of pieces between them. Every wait is bounded (BL-9).
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -19,7 +19,7 @@ use crate::disk::Refusal;
 use crate::limits::{READ_PIECE_BYTES, SILENCE_MAX};
 use crate::store::{Begun, Store, StoreError};
 
-/// The next message of a write; `None` at its end.
+/// Returns the next message of a write, or `None` at the end of the stream.
 pub async fn next_part<S, E>(messages: &mut S, deadline: Instant) -> Result<Option<Part>, Refusal>
 where
     S: Stream<Item = Result<pb::WriteBlockRequest, E>> + Unpin,
@@ -35,8 +35,8 @@ where
     }
 }
 
-/// Passes data from the network to the disk's thread. Ends at the last byte, not at the end of the stream, because the
-/// writer may wait for the answer first.
+/// Passes data from the network to the disk's thread. Returns after the last byte rather than at the end of
+/// the stream, because the writer may wait for the reply before closing the stream.
 pub async fn forward<S, E>(
     messages: &mut S,
     pieces: &mpsc::Sender<Bytes>,
@@ -49,7 +49,7 @@ where
     let mut missing = u64::from(size);
     while missing > 0 {
         let part = tokio::select! {
-            // The thread has ended: it refused the block, or it is stored already.
+            // The disk's thread has ended, because it rejected the block or the block is already stored.
             () = pieces.closed() => return Ok(()),
             part = next_part(messages, deadline) => part?,
         };
@@ -87,8 +87,8 @@ pub fn receive(
     incoming.finish()
 }
 
-/// Passes pieces of the file to `give`, which returns whether the reader still listens. Returns the CRC of these
-/// pieces. Runs on the disk's thread.
+/// Reads a range of a block and passes it in pieces to `give`, which returns whether the reader is still
+/// listening. Returns the CRC of the range. Runs on the disk's thread.
 pub fn send(
     store: &Store,
     block: BlockId,
@@ -118,7 +118,8 @@ pub fn send(
     Ok(crc)
 }
 
-/// Passes a piece from a thread to the network. Returns false if nobody takes it.
+/// Passes a piece from the disk's thread to the network. Returns false if the reader has disconnected or does
+/// not accept the piece in time.
 pub fn give(
     runtime: &Handle,
     pieces: &mpsc::Sender<pb::FetchBlockReply>,
@@ -142,7 +143,7 @@ pub async fn outcome<T>(
     deadline: Instant,
     what: impl Fn() -> String,
 ) -> Result<T, Refusal> {
-    // This leaves time to make the last bytes durable.
+    // The minimum wait leaves time to make the last bytes durable.
     let wait = deadline.saturating_duration_since(Instant::now()).max(SILENCE_MAX);
     match timeout(wait, task).await {
         Ok(Ok(result)) => result,
@@ -151,7 +152,7 @@ pub async fn outcome<T>(
     }
 }
 
-/// How long to wait for the next piece of the peer or the disk.
+/// Returns how long to wait for the next piece from the peer or the disk.
 fn wait(deadline: Instant) -> Duration {
     SILENCE_MAX.min(deadline.saturating_duration_since(Instant::now()))
 }

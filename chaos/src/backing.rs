@@ -1,7 +1,8 @@
-//! The backing: which file has which number, and the descriptors that lead there.
+//! The backing directory: assigns ids to its files, and manages their descriptors.
 //!
-//! Every file is reached from the descriptor of its directory, by one name that is never followed. So no link leads out of the backing,
-//! whatever programs make of it meanwhile. Calls that take no such descriptor get its link in `/proc`, which leads to exactly that file.
+//! Every file is opened relative to its directory's descriptor, by a single name and without following
+//! symlinks. So no link can lead out of the backing, however programs change it meanwhile. System calls that
+//! accept no such descriptor use its link in `/proc`, which leads to exactly that file.
 
 use std::collections::{HashMap, VecDeque};
 use std::ffi::{OsStr, OsString};
@@ -21,16 +22,19 @@ use rustix::process::{Resource, geteuid, getrlimit};
 use crate::error::errno_of;
 use crate::request::{New, Wanted, writes};
 
-/// Descriptors that are kept only to save a walk.
+/// Maximum number of descriptors that are kept open only to avoid a path walk.
 const CACHED_MAX: usize = 128;
-/// A file stays reachable this long after it has lost its name: the kernel may have looked it up just before.
+/// How long a file stays reachable after it has lost its name, because the kernel may have looked it up just
+/// before.
 const UNNAMED_FOR: Duration = Duration::from_secs(5);
-/// The disk space that removed files may keep. Beyond it the oldest are let go of early.
+/// Maximum disk space that removed files may keep in use. Beyond this limit the oldest files are released
+/// early.
 const UNNAMED_BYTES_MAX: u64 = 256 << 20;
-/// Changes from outside can make the known places a loop.
+/// Maximum number of parent directories to follow, because external changes can make the recorded parents
+/// form a loop.
 const DEPTH_MAX: usize = 10_000;
 
-/// Why all fails with `ENOTCONN`, for people.
+/// Human-readable explanation of why every operation fails with `ENOTCONN`.
 pub(crate) const DEAD: &str =
     "the process that had mounted the backing has died; `eggsctl chaos umount` all its mounts first";
 
@@ -39,17 +43,17 @@ const SET_ID: u32 = 0o6000;
 
 #[derive(Debug)]
 struct Node {
-    /// Device and inode.
+    /// Device and inode number.
     identity: (u64, u64),
     kind: u32,
-    /// Directory and name where it was last seen.
+    /// The directory and name under which the file was last seen.
     place: (FileId, OsString),
-    /// Opened with `O_PATH`.
+    /// The file's descriptor, opened with `O_PATH`.
     descriptor: Option<Arc<File>>,
-    /// When it lost its place. Then only its descriptor leads to it.
+    /// The time at which the file lost its name. From then on it is reachable only through its descriptor.
     unnamed: Option<Duration>,
     opens: usize,
-    /// Its part of [`Backing::unnamed_bytes`].
+    /// This file's share of [`Backing::unnamed_bytes`].
     kept_bytes: u64,
 }
 
@@ -60,14 +64,15 @@ pub(crate) struct Backing {
     /// Files whose descriptors may be closed, oldest first.
     cached: VecDeque<FileId>,
     unnamed: VecDeque<(Duration, FileId)>,
-    /// Each has a descriptor, so they get a quarter of those.
+    /// Maximum length of `unnamed`. Each unnamed file holds a descriptor, so this is a quarter of the
+    /// descriptor limit.
     unnamed_max: usize,
     /// The disk space that only the descriptors of `unnamed` keep in use.
     unnamed_bytes: u64,
     made: HashMap<u16, u32>,
 }
 
-/// Opens the top of a backing.
+/// Opens the root directory of a backing.
 pub(crate) fn open_root(path: &Path) -> Result<File> {
     fs::open(path, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty()).map(File::from)
 }
@@ -96,19 +101,19 @@ impl Backing {
             file,
             Node { identity, kind, place, descriptor: None, unnamed: None, opens: 0, kept_bytes: 0 },
         );
-        // The inode of a file that was removed from outside is in use again.
+        // The inode number of a file that was removed externally has been reused.
         if let Some(former) = self.by_identity.insert(identity, file) {
             self.unnamed_bytes -= self.nodes.remove(&former).map_or(0, |node| node.kept_bytes);
         }
     }
 
-    /// The file and the directories above it, without the top.
+    /// Returns the file and its ancestor directories, excluding the root.
     fn upwards(&self, file: FileId) -> impl Iterator<Item = (FileId, &Node)> {
         let with_node = |file| Some((file, self.nodes.get(&file).filter(|_| file != FileId::ROOT)?));
         std::iter::successors(with_node(file), move |(_, node)| with_node(node.place.0)).take(DEPTH_MAX)
     }
 
-    /// Where the file was last seen, below the top.
+    /// Returns the path at which the file was last seen, relative to the root.
     pub fn path(&self, file: FileId) -> PathBuf {
         let names: Vec<&OsString> = self.upwards(file).map(|(_, node)| &node.place.1).collect();
         names.into_iter().rev().collect()
@@ -148,12 +153,13 @@ impl Backing {
         Ok(attributes(&self.descriptor(file)?.metadata().map_err(errno_of)?))
     }
 
-    /// Whether it is in a mount whose process has died. The kernel caches no `statfs`.
+    /// Returns whether the backing is in a mount whose process has died. Uses `statfs`, which the kernel
+    /// never caches.
     pub fn is_dead(&mut self) -> bool {
         matches!(self.descriptor(FileId::ROOT).and_then(fs::fstatvfs), Err(Errno::NOTCONN))
     }
 
-    /// What a name leads to.
+    /// Looks up a name in a directory.
     pub fn find(&mut self, directory: FileId, name: &OsStr) -> Result<Option<(Entry, Attributes)>> {
         let metadata = match open_name(&*self.descriptor(directory)?, name) {
             Err(Errno::NOENT) => return Ok(None),
@@ -179,14 +185,14 @@ impl Backing {
         Ok(Some((Entry { file, kind: found.kind() }, found)))
     }
 
-    /// The names in a directory that is open for reading.
+    /// Lists a directory that is open for reading.
     pub fn list(&mut self, directory: FileId, opened: &File) -> Result<Listing> {
         let mut listing = Listing::new();
         for entry in fs::Dir::read_from(opened)? {
             let entry = entry?;
             let name = OsStr::from_bytes(entry.file_name().to_bytes());
             if name != "." && name != ".." {
-                // A directory may be readable and not searchable.
+                // A directory may be readable but not searchable, in which case lookups fail.
                 let unseen = || Entry {
                     file: FileId::found(directory, name.as_bytes()),
                     kind: entry.file_type().as_raw_mode(),
@@ -199,7 +205,7 @@ impl Backing {
         Ok(listing)
     }
 
-    /// Makes a name that does not exist, and returns a new file also opened.
+    /// Creates an entry under a name that does not exist yet. For a regular file, also returns the open file.
     pub fn make(
         &mut self,
         client: ClientId,
@@ -228,24 +234,27 @@ impl Backing {
         *count = count.wrapping_add(1);
         let file = FileId::made(client, *count);
         self.add(file, &metadata, directory, name);
-        // It has got the owner and the umask of this process, and should have those of the program.
+        // The file was created with this process's owner and umask, but should have the calling program's
+        // owner and mode.
         let mut wanted = Wanted::default();
         if geteuid().is_root() && (metadata.uid(), metadata.gid()) != owner {
             let inherits_group = self.stat(directory)?.mode & SET_GID != 0;
             (wanted.uid, wanted.gid) = (Some(owner.0), Some(owner.1).filter(|_| !inherits_group));
         }
-        // `set` changes no mode after a chown that has failed.
+        // `set` does not change the mode if the chown fails.
         let set_id = if wanted.uid.is_some() || metadata.uid() == owner.0 { mode & SET_ID } else { 0 };
         let mode = metadata.mode() & 0o7000 | set_id | mode & 0o777;
         if !metadata.is_symlink() && (wanted.uid.is_some() || metadata.mode() & 0o7777 != mode) {
             wanted.mode = Some(mode);
         }
-        // The name is made, so the call has succeeded (CH-1), also on a backing that has no modes or owners.
+        // Ignore errors: the entry exists, so the call has succeeded (CH-1), even on a backing without modes
+        // or owners.
         let _ = self.set(file, &wanted);
         Ok(opened)
     }
 
-    /// Opens a file or directory. A file that is written is also opened for reading if that is allowed: for its former bytes.
+    /// Opens a file or directory. A file that is opened for writing is also opened for reading if permitted,
+    /// so that its previous contents can be saved.
     pub fn open(&mut self, file: FileId, flags: OFlags) -> Result<File> {
         let kind = FileType::from_raw_mode(self.node(file)?.kind);
         if !matches!(kind, FileType::RegularFile | FileType::Directory) {
@@ -260,7 +269,7 @@ impl Backing {
         })
     }
 
-    /// Sets all that is wanted but the size.
+    /// Sets all requested attributes except the size.
     pub fn set(&mut self, file: FileId, wanted: &Wanted) -> Result<()> {
         self.by_path(file, |path| {
             if wanted.uid.is_some() || wanted.gid.is_some() {
@@ -278,7 +287,7 @@ impl Backing {
         })
     }
 
-    /// A program has opened the file, which stays reachable until [`Backing::closed`].
+    /// Records that a program has opened the file, which stays reachable until [`Backing::closed`].
     pub fn opened(&mut self, file: FileId) -> Result<()> {
         self.descriptor(file)?;
         self.node(file).map(|node| node.opens += 1)
@@ -293,7 +302,8 @@ impl Backing {
         }
     }
 
-    /// The file has lost its place. The caller has asked for its descriptor before that.
+    /// Records that the file has lost its name. The caller must have requested the file's descriptor before
+    /// removing the name.
     pub fn unname(&mut self, file: FileId, now: Duration) {
         let Some(node) = self.nodes.get_mut(&file) else { return };
         let metadata = node.descriptor.as_ref().and_then(|descriptor| descriptor.metadata().ok());
@@ -304,7 +314,8 @@ impl Backing {
         self.unnamed.push_back((now, file));
     }
 
-    /// Closes the descriptors that are not needed. Clients may still see what was there at `oldest`. Returns the files that are gone.
+    /// Closes the descriptors that are no longer needed, and returns the files that were dropped. `oldest` is
+    /// the earliest time whose state clients may still see.
     pub fn trim(&mut self, now: Duration, oldest: Option<Duration>) -> Vec<FileId> {
         for file in self.cached.drain(..self.cached.len().saturating_sub(CACHED_MAX)) {
             if let Some(node) =
@@ -327,7 +338,7 @@ impl Backing {
             if node.opens > 0 || node.unnamed != Some(since) {
                 continue;
             }
-            // A file with another name keeps its number.
+            // A file that still has another name keeps its id.
             let metadata = node.descriptor.take().and_then(|descriptor| descriptor.metadata().ok());
             node.unnamed = None;
             if metadata.is_none_or(|metadata| metadata.is_dir() || metadata.nlink() == 0) {
@@ -413,7 +424,7 @@ mod tests {
         let made = backing.make(ClientId(0), (FileId::ROOT, OsStr::new("link")), &create, 0o644, (0, 0));
         assert_eq!(made.err(), Some(Errno::EXIST));
 
-        // A directory that is known becomes a link.
+        // Replace a known directory with a symlink.
         let directory = find(&mut backing, FileId::ROOT, "d").unwrap();
         std::fs::rename(inside.join("d"), inside.join("moved")).unwrap();
         symlink(&outside, inside.join("d")).unwrap();
@@ -441,7 +452,7 @@ mod tests {
     fn a_new_file_is_set_id_only_if_it_belongs_to_its_maker() {
         let folder = tempfile::tempdir().unwrap();
         let mut backing = Backing::new(open_root(folder.path()).unwrap()).unwrap();
-        // Only root can give a file away.
+        // Only root can change a file's owner.
         for uid in [geteuid().as_raw(), 54_321] {
             let name = uid.to_string();
             let owner = (uid, rustix::process::getegid().as_raw());
@@ -456,7 +467,7 @@ mod tests {
     fn removed_files_keep_a_bounded_space() {
         let folder = tempfile::tempdir().unwrap();
         let mut backing = Backing::new(open_root(folder.path()).unwrap()).unwrap();
-        // Other files have nearly used the space up.
+        // Pretend that other removed files have nearly used up the limit.
         backing.unnamed_bytes = UNNAMED_BYTES_MAX - (96 << 10);
         let files = ["old", "new"].map(|name| {
             let bytes = (0..8192).flat_map(|_| crate::random_seed().to_le_bytes());
@@ -467,7 +478,7 @@ mod tests {
             backing.unname(file, Duration::ZERO);
             file
         });
-        // A client with a stale name reads it, and it still counts once.
+        // A client with a stale name reads the removed file, which must still be counted only once.
         backing.opened(files[1]).unwrap();
         backing.closed(files[1]);
         assert_eq!(backing.trim(Duration::ZERO, None), files[..1]);

@@ -1,6 +1,7 @@
-//! A cluster as the backing. Another process mounts it, and the mount is detached at once.
+//! Uses a cluster as the backing. A child process mounts the cluster, and the mount is detached immediately.
 //!
-//! Then only the descriptors of this process lead there. However this process ends, that mount ends too, and leaves nothing to sweep.
+//! After that, the mount is reachable only through this process's descriptors. However this process exits,
+//! the mount ends too, and leaves nothing to clean up.
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, Read as _, Seek as _};
@@ -13,20 +14,22 @@ use crate::error::{At as _, Error, Result};
 use crate::mountpoints;
 use crate::socket::{POLL, TIMEOUT};
 
-/// The process that has the mount.
+/// The child process that serves the mount.
 #[derive(Debug)]
 pub(crate) struct PrivateMount {
     child: Child,
-    /// It stays open, so that the process can finish its lines.
+    /// The child's standard output, kept open so that the child can keep writing to it.
     _output: BufReader<ChildStdout>,
 }
 
 impl PrivateMount {
-    /// Returns the top of the mount. `mount` makes the command for a mountpoint. That prints a line once it has mounted, or gives up.
+    /// Mounts the cluster, and returns the root of the mount. `mount` builds the command for a mountpoint.
+    /// That command must either print a line once it has mounted, or exit.
     pub fn start(mount: &dyn Fn(&Path) -> Command) -> Result<(PrivateMount, File)> {
         let mountpoint = mountpoints::new_directory(&std::env::temp_dir())?;
         let started = PrivateMount::start_at(mount(&mountpoint), &mountpoint);
-        // Not with what is in it: if something is still mounted there, that is the cluster.
+        // Do not remove the directory recursively: if it is still mounted, its contents are the cluster's
+        // files.
         let _ = std::fs::remove_dir(&mountpoint);
         started
     }
@@ -44,7 +47,8 @@ impl PrivateMount {
         Ok((PrivateMount { child, _output: output }, root.at(mountpoint)?))
     }
 
-    /// Waits a while for the process to store what is left. All descriptors of the mount must be closed.
+    /// Waits a limited time for the process to store any remaining data. All descriptors of the mount must be
+    /// closed.
     pub fn finish(mut self) {
         let began = Instant::now();
         while matches!(self.child.try_wait(), Ok(None)) && began.elapsed() < TIMEOUT {
@@ -53,14 +57,16 @@ impl PrivateMount {
     }
 }
 
-/// Starts a process that may outlive this one. Its standard error goes to a file without a name, since a pipe would break.
+/// Starts a process that may outlive this one. Its standard error goes to an unlinked file, because a pipe
+/// would break.
 pub(crate) fn spawn_quietly(command: &mut Command) -> Result<(Child, File)> {
     let said = mountpoints::nameless_file()?;
     command.current_dir("/").stdin(Stdio::null()).stderr(said.try_clone().at("a temporary file")?);
     Ok((command.spawn().at(command.get_program())?, said))
 }
 
-/// Why such a process has failed: its last line, without the name of its command.
+/// Returns the error of a failed background process: the last line of its standard error, without the
+/// command's name.
 pub(crate) fn last_message(mut said: File) -> Error {
     let mut bytes = Vec::new();
     let _ = said.rewind().and_then(|()| said.take(1 << 20).read_to_end(&mut bytes));

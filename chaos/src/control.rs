@@ -1,4 +1,5 @@
-//! What commands do with the server of a backing: be it, join it, change it, and leave it.
+//! The operations that commands perform on the server of a backing: run it, mount through it, reconfigure it,
+//! and unmount.
 
 use std::fs::File;
 use std::io;
@@ -21,11 +22,12 @@ use crate::{Joined, LogPlace, MountOptions, Stop, mountpoints};
 const START: Duration = Duration::from_secs(180);
 const RETRY_EVERY: Duration = Duration::from_millis(5);
 
-/// What is mounted.
+/// The backing to mount.
 pub enum Source<'a> {
     Folder(&'a Path),
-    /// `name` is the same for all who mean this directory of this cluster. `mount` makes the command that mounts it at a place: that
-    /// prints a line when it is ready, and stays until the mount ends.
+    /// A directory in a cluster. All callers that refer to the same directory of the same cluster must use
+    /// the same `name`. `mount` builds the command that mounts it at a path. That command prints a line when
+    /// it is ready, and runs until the mount ends.
     Cluster {
         name: &'a str,
         mount: &'a dyn Fn(&Path) -> Command,
@@ -53,12 +55,13 @@ impl Source<'_> {
     }
 }
 
-/// Is the server of a backing, until its last mount has ended or `stop` says so. Returns at once if another process is.
+/// Runs the server of a backing until its last mount has ended or `stop` returns true. Returns immediately if
+/// another process is already the server.
 ///
 /// # Errors
 /// The backing cannot be opened.
 pub fn serve(source: &Source<'_>, stop: Stop<'_>) -> Result<()> {
-    // The signals of a terminal are for the command in its foreground.
+    // Start a new session, so that terminal signals reach only the foreground command.
     let _ = rustix::process::setsid();
     let name = source.socket_name()?;
     let listener = match socket::listen(&name) {
@@ -79,7 +82,7 @@ pub fn serve(source: &Source<'_>, stop: Stop<'_>) -> Result<()> {
     Ok(())
 }
 
-/// A mount that this process has made.
+/// A mount that this process has created.
 #[derive(Debug)]
 pub struct Connection {
     pub joined: Joined,
@@ -87,11 +90,11 @@ pub struct Connection {
     wire: Wire,
 }
 
-/// Mounts a backing. If it has no server, `server` makes the command that calls [`serve`]. In the `foreground`, the mount ends with the
-/// connection, however this process ends.
+/// Mounts a backing. If the backing has no server yet, `server` builds the command that calls [`serve`]. With
+/// `foreground`, the mount ends with the connection, however this process exits.
 ///
 /// # Errors
-/// A place is not fit, or the kernel refuses.
+/// A path is unsuitable, or the kernel rejects the mount.
 pub fn mount(
     source: &Source<'_>,
     options: &MountOptions,
@@ -144,7 +147,7 @@ pub fn mount(
     Err(Error::at(&mountpoint, "no server has started"))
 }
 
-/// Starts a server, unless the one that was started is still running. Fails if that one has failed.
+/// Starts a server, unless the previously started server is still running. Fails if that server has failed.
 fn start_server(started: &mut Option<(Child, File)>, server: &dyn Fn() -> Command) -> Result<()> {
     if let Some((mut child, said)) = started.take() {
         match child.try_wait().at("the server")? {
@@ -159,7 +162,7 @@ fn start_server(started: &mut Option<(Child, File)>, server: &dyn Fn() -> Comman
 }
 
 impl Connection {
-    /// Hands the lines of the log to `show` until the mount has ended. Unmounts when `stop` says so.
+    /// Passes the lines of the log to `show` until the mount has ended. Unmounts when `stop` returns true.
     ///
     /// # Errors
     /// The server has died. Its mount is removed.
@@ -180,29 +183,30 @@ impl Connection {
     }
 }
 
-/// Unmounts a chaos mount, also a dead one, or detaches it if it is in use. Returns whether there was one.
+/// Unmounts a chaos mount, even a dead one, or detaches it if it is in use. Returns whether there was a
+/// mount.
 ///
 /// # Errors
-/// There is no such place, another filesystem is mounted there, or the kernel refuses.
+/// The path does not exist, another filesystem is mounted there, or the kernel rejects the unmount.
 pub fn unmount(typed: &Path) -> Result<bool> {
-    /// A server that is stopped must not hold up the sweep.
+    /// Maximum time to wait for the server's reply, so that a suspended server does not block the cleanup.
     const ANSWER: Duration = Duration::from_secs(2);
-    // The table may have a path that cannot be walked, below a dead mount.
+    // The mount table may contain a path that cannot be resolved, because it is below a dead mount.
     let mountpoint =
         if mountpoints::at(typed)?.is_some() { typed.to_owned() } else { full(typed).at(typed)? };
     let Some(mounted) = mountpoints::at(&mountpoint)? else { return Ok(false) };
     let watch = ask(&mounted.source, &Order::Watch { mountpoint }, ANSWER, &|| false).ok().flatten();
     if let (false, Some((_, mut wire))) = (mountpoints::detach(&mounted)?, watch) {
-        // Afterwards all that was written is in the backing, and the log is complete.
+        // Wait for the server, so that all written data is in the backing and the log is complete.
         let _ = wire.receive::<Response>(TIMEOUT, &|| false);
     }
     Ok(true)
 }
 
-/// Changes the knobs of the client whose mount a path is in.
+/// Changes the settings of the client whose mount contains `path`.
 ///
 /// # Errors
-/// It is in no live chaos mount of this user.
+/// The path is not in a live chaos mount of this user.
 pub fn set(path: &Path, settings: &Settings) -> Result<Joined> {
     match ask_mount(path, |mountpoint| Order::Set { mountpoint, settings: settings.clone() })? {
         Response::Joined(joined) => Ok(joined),
@@ -210,10 +214,10 @@ pub fn set(path: &Path, settings: &Settings) -> Result<Joined> {
     }
 }
 
-/// Makes the views of all clients current, of the backing whose mount a path is in.
+/// Brings the views of all clients up to date, for the backing whose mount contains `path`.
 ///
 /// # Errors
-/// As [`set`].
+/// Same as [`set`].
 pub fn settle(path: &Path) -> Result<()> {
     match ask_mount(path, |_| Order::Settle)? {
         Response::Done => Ok(()),
@@ -221,7 +225,7 @@ pub fn settle(path: &Path) -> Result<()> {
     }
 }
 
-/// Settles every mount at or below `base`, except dead ones and those of other users.
+/// Settles every mount at or below `base`, except dead mounts and other users' mounts.
 ///
 /// # Errors
 /// There is no mount to settle.
@@ -235,7 +239,7 @@ pub fn settle_below(base: &Path) -> Result<()> {
 /// Checks that a path is in a chaos mount.
 ///
 /// # Errors
-/// It is not.
+/// The path is not in a chaos mount.
 pub fn check_mounted(path: &Path) -> Result<()> {
     mount_over(path).map(drop)
 }
@@ -252,7 +256,8 @@ fn ask_mount(path: &Path, order: impl FnOnce(PathBuf) -> Order) -> Result<Respon
         .ok_or_else(|| Error::at(path, "its server has died; `eggsctl chaos umount` removes the mount"))
 }
 
-/// `None`: there is no server, or it has ended meanwhile.
+/// Sends an order to a server and waits for the response. Returns `None` if there is no server, or it has
+/// exited meanwhile.
 fn ask(name: &str, order: &Order, limit: Duration, stop: Stop<'_>) -> io::Result<Option<(Response, Wire)>> {
     use io::ErrorKind::{BrokenPipe, ConnectionRefused, ConnectionReset};
     match Wire::connect(name).and_then(|mut wire| wire.send(order).map(|()| wire)) {

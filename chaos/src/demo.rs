@@ -1,4 +1,4 @@
-//! The demos: scripts that run over two mounts, as those of users do.
+//! The demos: scripts that run over two mounts, in the same way as users' scripts.
 
 use std::path::Path;
 
@@ -8,21 +8,21 @@ use crate::error::Result;
 use crate::trial::{Trial, Verdict, Workplace};
 use crate::{LogPlace, Stop, mountpoints};
 
-/// No demo takes this long on any machine.
+/// Timeout for a demo, longer than any demo takes on any machine.
 const TIMEOUT_MS: u64 = 300_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Demo {
-    /// The truth and the views of two clients, side by side.
+    /// Shows the real state and the views of two clients side by side.
     Race,
-    /// Two clients make one Python environment.
+    /// Two clients create the same Python environment.
     Venv,
 }
 
-/// Runs a demo, which prints to the output of this process. With `log_dir`, each client has a log there.
+/// Runs a demo, which prints to this process's output. If `log_dir` is given, each client writes a log there.
 ///
 /// # Errors
-/// The mounts could not be made, or `stop` has ended it.
+/// The mounts could not be created, or `stop` interrupted the demo.
 pub fn demo(demo: Demo, log_dir: Option<&Path>, stop: Stop<'_>) -> Result<Verdict> {
     let (script, preset) = match demo {
         Demo::Race => (include_str!("../demos/race.sh"), Preset::Classic),

@@ -1,7 +1,8 @@
-//! When a request is answered: at once, after its latency, at its turn in a replay, or when a lock is free.
+//! Decides when a request is answered: immediately, after its latency, at its turn in a replay, or when a
+//! lock becomes free.
 //!
-//! One mutex puts the requests of all mounts of a backing into one order. A request that has to wait is kept here, and no thread waits
-//! for it.
+//! One mutex serializes the requests of all mounts of a backing. A request that has to wait is queued here,
+//! and blocks no thread.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -17,11 +18,12 @@ use crate::journal::Journal;
 use crate::kernel::Reply;
 use crate::request::{Answer, MountId, Request, What};
 
-/// Of more requests that would wait, locks are refused and the others are answered at once.
+/// Maximum number of requests in each waiting queue. Beyond this limit, lock requests that would wait fail,
+/// and other requests are answered without delay.
 const KEPT_MAX: usize = 4096;
-/// How often the callers of kept requests are checked for signals.
+/// How often the callers of waiting requests are checked for signals.
 const SIGNALS_EVERY: Duration = Duration::from_millis(50);
-/// How often removed files are let go of while nothing is asked.
+/// How often removed files are released while there are no requests.
 const IDLE_EVERY: Duration = Duration::from_secs(1);
 const SIGKILL: u64 = 1 << 8;
 
@@ -29,9 +31,10 @@ const SIGKILL: u64 = 1 << 8;
 struct Kept {
     request: Request<'static>,
     reply: Reply,
-    /// When its latency is over.
+    /// The time at which the request's latency has elapsed.
     due: Instant,
-    /// Whether its caller had a signal at the last check. Another thread may take a signal that is seen only once.
+    /// Whether the caller had a pending signal at the last check. A signal must be seen twice, because
+    /// another thread may handle it.
     was_signalled: bool,
 }
 
@@ -47,12 +50,12 @@ impl Kept {
 pub(crate) struct Engine {
     pub filesystem: Filesystem,
     pub journal: Journal,
-    /// Where the program has left the trace that was replayed.
+    /// Describes where the program diverged from the trace that was being replayed.
     pub departure: Option<String>,
     schedule: Option<Schedule>,
-    /// When the last request of a replay had its turn.
+    /// The time at which a replay last served a request.
     last_turn: Instant,
-    /// The core's time at an instant.
+    /// A reference point for the core's clock: its reading, and the instant of that reading.
     clock: (Duration, Instant),
     /// Requests that wait for their latency or their turn.
     held: Vec<Kept>,
@@ -61,17 +64,17 @@ pub(crate) struct Engine {
     signals_checked: Instant,
 }
 
-/// An engine with the threads of its mounts and its timer around it.
+/// An engine that is shared between the threads of its mounts and its timer thread.
 #[derive(Debug)]
 pub(crate) struct Shared {
-    /// `None` once the server has ended.
+    /// The engine, or `None` once the server has ended.
     engine: Mutex<Option<Engine>>,
-    /// The timer may have to wake up earlier.
+    /// Notifies the timer thread that it may have to wake up earlier.
     changed: Condvar,
 }
 
 impl Shared {
-    /// With a schedule, requests take their turns in it.
+    /// Creates an engine. If a schedule is given, requests are served in the schedule's order.
     pub fn new(filesystem: Filesystem, schedule: Option<Schedule>) -> Shared {
         let now = Instant::now();
         let engine = Engine {
@@ -101,7 +104,7 @@ impl Shared {
         }
     }
 
-    /// Does what is due, until [`Shared::close`].
+    /// Runs the timer loop, which performs work as it becomes due, until [`SharedEngine::close`] is called.
     pub fn keep_time(&self) {
         let mut engine = self.engine.lock();
         while let Some(pause) = engine.as_mut().map(Engine::tick) {
@@ -109,7 +112,8 @@ impl Shared {
         }
     }
 
-    /// Takes the engine out, which has the backing open. Requests that are kept, and all later ones, fail.
+    /// Removes and returns the engine, which keeps the backing open. Waiting requests and all later requests
+    /// fail.
     pub fn close(&self) -> Option<Engine> {
         let mut engine = self.engine.lock().take()?;
         engine.held.clear();
@@ -123,12 +127,12 @@ impl Shared {
 }
 
 impl Engine {
-    /// Whether a replay still waits for requests of its trace.
+    /// Returns whether a replay is still waiting for requests from its trace.
     pub fn expects_more(&self) -> bool {
         self.schedule.as_ref().is_some_and(|schedule| !schedule.is_over())
     }
 
-    /// Whole microseconds, as the trace has them.
+    /// Returns the current time in whole microseconds, the resolution of the trace.
     fn now(&self) -> Duration {
         let running = || self.clock.0 + Duration::from_micros(self.clock.1.elapsed().as_micros() as u64);
         self.schedule.as_ref().map_or_else(running, Schedule::time)
@@ -145,7 +149,8 @@ impl Engine {
                 self.held.push(Kept::new(request, reply, Duration::ZERO));
                 return self.take_turns();
             }
-            // The recorded run may have ended before its last releases came.
+            // An unexpected release is not a divergence, because the recorded run may have ended before its
+            // last releases arrived.
             if asked.op != Op::Release {
                 self.depart(request.caller.mount, &asked);
             }
@@ -164,7 +169,8 @@ impl Engine {
     fn latency(&mut self, request: &Request<'_>) -> Duration {
         let now = self.now();
         let filesystem = &mut self.filesystem;
-        // No program waits for a release, so its next request would overtake it.
+        // Releases are never delayed: programs do not wait for them, so a program's next request would
+        // overtake the release.
         if request.what.op() == Op::Release || filesystem.world.knobs(request.caller.client).latency.is_zero()
         {
             return Duration::ZERO;
@@ -185,7 +191,8 @@ impl Engine {
         }
     }
 
-    /// Ends the replay, because the program has asked something else. From here on the seed decides.
+    /// Ends the replay, because the program sent a request that differs from the trace. From then on,
+    /// behaviour is determined by the seed.
     fn depart(&mut self, mount: MountId, asked: &Asked) {
         let Some(schedule) = self.schedule.take() else { return };
         let recorded = schedule.next().map_or_else(|| "has ended".to_owned(), |next| format!("has `{next}`"));
@@ -199,7 +206,7 @@ impl Engine {
         }
     }
 
-    /// Answers a request now, or keeps it until a lock is free.
+    /// Answers a request now, or queues it until a lock is free.
     fn serve(&mut self, request: Request<'_>, reply: Reply) {
         let op = request.what.op();
         match self.answer(&request, false) {
@@ -214,7 +221,7 @@ impl Engine {
         }
     }
 
-    /// Gives locks that have become free to those who wait for them.
+    /// Grants locks that have become free to the requests that wait for them.
     fn wake(&mut self) {
         for kept in std::mem::take(&mut self.blocked) {
             match self.answer(&kept.request, true) {
@@ -224,7 +231,8 @@ impl Engine {
         }
     }
 
-    /// Asks the filesystem, and notes the answer. `woken`: the request has waited for a lock.
+    /// Passes a request to the filesystem, and records the answer. `woken` is true if the request has been
+    /// waiting for a lock.
     fn answer(&mut self, request: &Request<'_>, woken: bool) -> rustix::io::Result<Answer> {
         let now = self.now();
         let filesystem = &mut self.filesystem;
@@ -260,7 +268,7 @@ impl Engine {
         answer
     }
 
-    /// A mount has ended: its files are closed, and its locks are free.
+    /// Cleans up after a mount has ended: closes its files and releases its locks.
     pub fn unmounted(&mut self, mount: MountId) {
         let now = self.now();
         self.held.retain(|kept| kept.request.caller.mount != mount);
@@ -271,7 +279,7 @@ impl Engine {
         self.wake();
     }
 
-    /// Does what is due. Returns how long nothing else is.
+    /// Performs the work that is due, and returns how long to sleep until the next tick.
     fn tick(&mut self) -> Duration {
         if self.signals_checked.elapsed() >= SIGNALS_EVERY {
             self.signals_checked = Instant::now();
@@ -302,8 +310,8 @@ impl Engine {
     }
 }
 
-/// Fails the requests whose callers have one of these signals. Without an answer not even
-/// SIGKILL would end a program that waits for a lock.
+/// Fails the requests whose callers have one of `signals` pending. Without a reply, not even SIGKILL would
+/// end a program that waits for a lock.
 fn interrupt(all: &mut Vec<Kept>, signals: u64) {
     let is_interrupted = |kept: &mut Kept| {
         let is_signalled =
@@ -313,7 +321,8 @@ fn interrupt(all: &mut Vec<Kept>, signals: u64) {
     all.extract_if(.., is_interrupted).for_each(|kept| kept.reply.fail(Errno::INTR));
 }
 
-/// Unlike `stat` or `cmdline`, `status` can be read while its process waits for a mount.
+/// Returns the pending, unblocked signals of a process. Reads `/proc/PID/status`, which, unlike `stat` or
+/// `cmdline`, can be read while the process waits for a mount.
 fn pending_signals(pid: u32) -> Option<u64> {
     let status = std::fs::read(format!("/proc/{pid}/status")).ok()?;
     let status = String::from_utf8_lossy(&status);
@@ -322,7 +331,7 @@ fn pending_signals(pid: u32) -> Option<u64> {
     Some((mask("SigPnd:")? | mask("ShdPnd:")?) & !mask("SigBlk:")?)
 }
 
-/// The path that a request is about, and the new one of a rename.
+/// Returns the path that a request refers to and, for a rename, the new path.
 fn paths(filesystem: &Filesystem, request: &Request<'_>) -> Vec<PathBuf> {
     let mut paths = vec![filesystem.backing.path(request.file)];
     paths[0].extend(request.what.name());

@@ -1,11 +1,11 @@
-//! Errors for people, and the names of those that programs get.
+//! Human-readable errors, and the names of the errnos that programs receive.
 
 use std::fmt;
 use std::path::Path;
 
 use rustix::io::Errno;
 
-/// Why something was not done, as one line for people.
+/// The reason why an operation failed, as one human-readable line.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Error(pub(crate) String);
@@ -13,7 +13,7 @@ pub struct Error(pub(crate) String);
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 impl Error {
-    /// `PATH: no such file or directory`.
+    /// Creates an error of the form `PATH: no such file or directory`.
     pub(crate) fn at(subject: impl AsRef<Path>, reason: impl fmt::Display) -> Error {
         let reason = reason.to_string();
         let words = reason.split_once(" (os error").map_or(reason.clone(), |(words, _)| words.to_lowercase());
@@ -29,7 +29,7 @@ impl Error {
     }
 }
 
-/// Says what an error is about.
+/// Adds the path or other subject to an error.
 pub(crate) trait At<T> {
     fn at(self, subject: impl AsRef<Path>) -> Result<T>;
 }

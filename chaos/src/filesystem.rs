@@ -1,4 +1,4 @@
-//! Answers one request: asks or changes the backing, and lets the core say what the client sees of that.
+//! Answers one request: reads or changes the backing, and lets the core decide what the client sees.
 
 mod contents;
 mod names;
@@ -17,7 +17,7 @@ use crate::backing::Backing;
 use crate::error::errno_named;
 use crate::request::{Answer, Caller, MountId, Request, What, writes};
 
-/// Linux has no longer extended attribute, or list of their names.
+/// Linux's limit on the size of an extended attribute, and of the list of their names.
 const XATTR_BYTES_MAX: usize = 64 << 10;
 
 /// An open file or directory.
@@ -27,9 +27,9 @@ struct Handle {
     file: FileId,
     opened: Arc<File>,
     flags: OFlags,
-    /// Of a write that was answered as if it had succeeded.
+    /// The deferred error of a write that was reported as successful.
     error: Option<Errno>,
-    /// Of a directory, as it was when its reader began.
+    /// For a directory, its entries at the time when the reader began listing it.
     names: Vec<(OsString, Entry)>,
 }
 
@@ -39,7 +39,8 @@ pub(crate) struct Filesystem {
     pub world: World,
     handles: HashMap<u64, Handle>,
     handles_made: u64,
-    /// Directory and name of the files that a client has removed while it has them open.
+    /// The directory and silly-rename name (as on NFS) of each file that a client has removed while it has
+    /// the file open.
     sillies: BTreeMap<(ClientId, FileId), (FileId, OsString)>,
 }
 
@@ -48,7 +49,7 @@ impl Filesystem {
         Filesystem { backing, world, handles: HashMap::new(), handles_made: 0, sillies: BTreeMap::new() }
     }
 
-    /// Answers a request, with the failures that the knobs ask for.
+    /// Answers a request, injecting the failures that the client's settings call for.
     pub fn answer(&mut self, call: &Call<'_>, request: &Request<'_>) -> Result<Answer> {
         let can_fail = match request.what {
             What::Close { handle, .. } => writes(self.handle(handle)?.flags),
@@ -56,7 +57,7 @@ impl Filesystem {
         };
         let answer = match can_fail.then(|| self.world.inject(call)).flatten() {
             None => self.perform(call, request),
-            // A descriptor is closed whatever its close returns.
+            // A descriptor is closed even if its close fails.
             Some(injected) if injected.after || call.op == Op::Close => {
                 self.perform_and_fail(call, request, errno_named(injected.errno))
             }
@@ -72,7 +73,8 @@ impl Filesystem {
         answer
     }
 
-    /// Fails a request after its effect. One that has no effect keeps its own answer, and the injection is not reported.
+    /// Performs a request, and then fails it with `errno`. A request that has no effect keeps its own answer,
+    /// and the injection is not reported.
     fn perform_and_fail(&mut self, call: &Call<'_>, request: &Request<'_>, errno: Errno) -> Result<Answer> {
         let injection = self.world.reasons();
         match self.perform(call, request)? {
@@ -84,7 +86,7 @@ impl Filesystem {
         Err(errno)
     }
 
-    /// Does what a request asks for.
+    /// Performs a request without injecting failures.
     pub fn perform(&mut self, call: &Call<'_>, request: &Request<'_>) -> Result<Answer> {
         let file = request.file;
         let caller = request.caller;
@@ -155,14 +157,14 @@ impl Filesystem {
         }
     }
 
-    /// Forgets what no client can see any more.
+    /// Drops the state that no client can see any more.
     pub fn expire(&mut self, now: Duration) {
         for gone in self.backing.trim(now, self.world.expire(now)) {
             self.world.forget(gone);
         }
     }
 
-    /// Releases what was open in a mount that has ended.
+    /// Releases the open handles of a mount that has ended.
     pub fn unmounted(&mut self, mount: MountId, now: Duration) {
         let open = self.handles.iter().filter(|(_, handle)| handle.caller.mount == mount);
         for (number, client, file) in
@@ -208,7 +210,7 @@ impl Filesystem {
 }
 
 impl Handle {
-    /// Whether each write goes to the server before it returns.
+    /// Returns whether each write goes to the server before it returns.
     fn is_synchronous(&self) -> bool {
         self.flags.intersects(OFlags::SYNC | OFlags::DIRECT)
     }

@@ -1,4 +1,4 @@
-//! Looks for a seed with which a command fails, shrinks that failure, and replays it.
+//! Searches for a seed with which a command fails, shrinks that failure, and replays it.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -13,13 +13,13 @@ use crate::error::{At as _, Error, Result};
 use crate::recording::{LINES_MAX, Recording};
 use crate::trial::{BACKING, Ending, OUTPUT, TRACE, Trial, Verdict, Workplace, remove};
 
-/// The clients are called `a` to `z`.
+/// Maximum number of clients, which are named `a` to `z`.
 pub const CLIENTS_MAX: usize = 26;
-/// How often a failure is replayed, to say how reliable it is.
+/// Number of times that a failure is replayed, to measure how reproducible it is.
 pub const REPLAYS: usize = 5;
 /// After this time, shrinking starts no more runs.
 const SHRINK_TIME: Duration = Duration::from_secs(300);
-/// How much of a failed command's output is shown.
+/// Maximum number of lines of a failed command's output that are shown.
 const TAIL_LINES: usize = 15;
 const TAIL_BYTES: u64 = 4096;
 
@@ -27,52 +27,55 @@ const TAIL_BYTES: u64 = 4096;
 #[derive(Debug, Clone)]
 pub struct Hunt {
     pub command: Vec<OsString>,
-    /// Their seed is the first, and the others follow it.
+    /// The settings for all clients. Their seed is the first seed to try, and later runs use the following
+    /// seeds.
     pub knobs: Knobs,
     pub seeds: u64,
-    /// At most [`CLIENTS_MAX`].
+    /// Number of clients, at most [`CLIENTS_MAX`].
     pub clients: usize,
     /// Whether the command runs once in every mount.
     pub each: bool,
-    /// What each backing is a copy of.
+    /// The directory that is copied to initialize each backing.
     pub from: Option<PathBuf>,
-    /// A run that takes longer has failed.
+    /// Time after which a run counts as failed.
     pub timeout: Duration,
     pub shrinks: bool,
-    /// Where the runs are, if not among the temporary files.
+    /// The directory for the runs. Defaults to the temporary directory.
     pub work_dir: Option<PathBuf>,
 }
 
-/// What a hunt reports while it goes on.
+/// A progress report from a running hunt.
 #[derive(Debug, Clone, Copy)]
 pub enum Event<'a> {
-    /// The command has passed on a plain mirror.
+    /// The command passed on a plain mirror, with no faults injected.
     MirrorPassed,
     /// The command has passed with this seed.
     Passed { seed: u64 },
-    /// `causes`: how many there are to shrink. `output` is the end of what it has printed.
+    /// The command failed with this seed. `causes` is the number of causes to shrink, and `output` is the end
+    /// of the command's output.
     Failed { seed: u64, verdict: Verdict, causes: usize, output: &'a str },
 }
 
-/// How a hunt has ended.
+/// The result of a hunt.
 #[derive(Debug, Clone)]
 pub enum Outcome {
     /// The command fails on a plain mirror too.
     Broken { verdict: Verdict, output: String },
-    /// All seeds have passed, with this many stale or failed answers.
+    /// The command passed with all seeds. `stale` is the total number of stale or failed answers.
     Nothing { stale: u64 },
     /// The command has failed with one of the seeds.
     Found(Finding),
 }
 
-/// A failure that is kept.
+/// A failure whose backing and trace are kept.
 #[derive(Debug, Clone)]
 pub struct Finding {
-    /// The stale answers that are left, as the log has them.
+    /// The stale answers that remain after shrinking, as they appear in the log.
     pub answers: Vec<String>,
-    /// Whether each of them was shown to be needed.
+    /// Whether each of `answers` was shown to be necessary for the failure.
     pub is_smallest: bool,
-    /// How many of [`REPLAYS`] have failed. `None`: the trace is too long to be replayed, and `answers` are those of its beginning.
+    /// How many of the [`REPLAYS`] replays failed. `None` if the trace is too long to replay, in which case
+    /// `answers` covers only its beginning.
     pub replays_failed: Option<usize>,
     pub backing: PathBuf,
     pub trace: PathBuf,
@@ -82,7 +85,7 @@ impl Hunt {
     /// Runs the command on a plain mirror, and then with each seed until it fails.
     ///
     /// # Errors
-    /// A run could not be made, or `stop` has ended the hunt. What was found until then is kept.
+    /// A run could not be set up, or `stop` interrupted the hunt. Any failure that was already found is kept.
     pub fn run(&self, stop: Stop<'_>, report: &mut dyn FnMut(Event<'_>)) -> Result<Outcome> {
         let from = self.from.as_deref().map(directory).transpose()?;
         let mut workplace = Workplace::new(self.work_dir.as_deref(), from.as_deref())?;
@@ -130,7 +133,7 @@ impl Hunt {
         Ok(Outcome::Nothing { stale })
     }
 
-    /// Shrinks a failure, and replays what is left. The runs are in `folder`.
+    /// Shrinks a failure, and replays the result. The runs take place in `folder`.
     fn examine(&self, mut failure: Failure, folder: &Path, stop: Stop<'_>) -> Result<Finding> {
         let again = |recording: &Recording, causes| {
             let mut trial = replay_of(recording.clone(), &self.command, false);
@@ -139,7 +142,7 @@ impl Hunt {
         };
         let began = Instant::now();
         let shrunk = folder.with_file_name("shrunk");
-        // An error of `None` ends the shrinking, and not the hunt.
+        // `Err(None)` ends the shrinking, but not the hunt.
         let searched = shrink(failure.recording.causes(), |causes| {
             if !self.shrinks || failure.recording.is_cut || began.elapsed() > SHRINK_TIME {
                 return Err(None);
@@ -181,10 +184,11 @@ struct Failure {
     recording: Recording,
 }
 
-/// Runs a command as a trace has recorded it. `show` gets the stale answers. `from` and `timeout` replace those of the trace.
+/// Runs a command as recorded in a trace. `show` receives the stale answers. `from` and `timeout` override
+/// the values in the trace.
 ///
 /// # Errors
-/// The file is no trace, the run could not be made, or `stop` has ended it.
+/// The file is not a trace, the run could not be set up, or `stop` interrupted it.
 pub fn replay(
     trace: &Path,
     command: &[OsString],
@@ -215,7 +219,7 @@ fn directory(typed: &Path) -> Result<PathBuf> {
     if path.is_dir() { Ok(path) } else { Err(Error::at(typed, "not a directory")) }
 }
 
-/// The last lines that the command has printed in a run.
+/// Returns the last lines that the command printed in a run.
 fn tail(folder: &Path) -> String {
     let mut bytes = Vec::new();
     let _ = File::open(folder.join(OUTPUT)).and_then(|mut file| {

@@ -1,4 +1,4 @@
-//! What is written about requests: one trace for the backing, and a log for each mount.
+//! Records requests: one trace for the backing, and a log for each mount.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -16,11 +16,11 @@ use serde::{Deserialize, Serialize};
 use crate::error::{At as _, Error, Result};
 use crate::request::MountId;
 
-/// Where a mount logs, if not to the terminal.
+/// The destination of a mount's log, if it is not the terminal.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LogPlace {
     File(PathBuf),
-    /// The file there has the name of the client.
+    /// A directory, in which the log file is named after the client.
     Directory(PathBuf),
 }
 
@@ -28,11 +28,13 @@ pub enum LogPlace {
 #[derive(Debug)]
 pub(crate) struct Log {
     file: Option<RotatingLog>,
-    /// It gets the lines if there is no file, and is dropped when the mount has ended.
+    /// The channel to the terminal, which receives the lines if there is no file. It is dropped when the
+    /// mount has ended.
     terminal: Option<SyncSender<String>>,
     /// Whether every request is logged.
     debug: bool,
-    /// Lines that the terminal had no room for. No request waits for a terminal.
+    /// Number of lines that were dropped because the terminal's queue was full. Requests never wait for a
+    /// terminal.
     lost: u64,
 }
 
@@ -57,7 +59,7 @@ impl Log {
 
     fn write(&mut self, text: &str) {
         if let Some(file) = &mut self.file {
-            // A full disk loses the log, and no request.
+            // If the disk is full, the log line is lost but the request does not fail.
             let _ = file.append(
                 format!("{} {text}\n", humantime::format_rfc3339_millis(SystemTime::now())).as_bytes(),
             );
@@ -71,7 +73,8 @@ impl Log {
     }
 }
 
-/// Makes the directories above it too. It does not wait for the reader of a pipe, and follows no link, which could lead into a mount.
+/// Opens a log or trace file, creating its parent directories. Does not wait for the reader of a pipe, and
+/// does not follow a symlink, which could lead into a mount.
 fn open(path: &Path, options: &mut fs::OpenOptions) -> Result<File> {
     path.parent().map_or(Ok(()), |above| fs::create_dir_all(above).at(above))?;
     options
@@ -87,14 +90,15 @@ pub(crate) type Trace = (PathBuf, File);
 pub(crate) struct Journal {
     trace: Option<Trace>,
     pub logs: BTreeMap<MountId, Log>,
-    /// How many answers were stale or failed.
+    /// Number of answers that were stale or failed.
     pub stale: u64,
-    /// Why the trace has ended early.
+    /// The error that ended the trace early.
     pub broken: Option<Error>,
 }
 
 impl Journal {
-    /// Opens the file for a trace, and leaves its contents as they are. `None`: this trace is being written already.
+    /// Opens the file for a trace without changing its contents. Returns `None` if this trace is already
+    /// being written.
     pub fn open_trace(&self, path: &Path) -> Result<Option<Trace>> {
         match &self.trace {
             Some((present, _)) if present == path => Ok(None),
@@ -106,14 +110,14 @@ impl Journal {
         }
     }
 
-    /// Empties the file, and traces into it from now on.
+    /// Truncates the file, and writes the trace to it from now on.
     pub fn begin_trace(&mut self, trace: Trace) {
-        // A pipe or a device cannot be emptied, and need not be.
+        // A pipe or a device cannot be truncated, and need not be.
         let _ = trace.1.set_len(0);
         self.trace = Some(trace);
     }
 
-    /// Adds a line to the trace. It is in the file before the request is answered.
+    /// Appends a line to the trace. The line is in the file before the request is answered.
     pub fn trace(&mut self, line: &Line) {
         let Some((path, file)) = &mut self.trace else { return };
         let written = serde_json::to_string(line)
@@ -131,7 +135,7 @@ impl Journal {
         }
     }
 
-    /// Notes a request with its reasons (CH-3).
+    /// Records a request with the reasons for its answer (CH-3).
     pub fn request(&mut self, mount: MountId, record: Record) {
         self.stale += u64::from(record.reasons.iter().any(|reason| reason.cause.is_some()));
         if let Some(log) = self.logs.get_mut(&mount) {

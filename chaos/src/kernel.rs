@@ -1,4 +1,5 @@
-//! The only part that uses the crate `fuser`: it mounts, and makes a [`Request`] of each message of the kernel.
+//! The only module that uses the crate `fuser`. It mounts the filesystem, and converts each kernel message
+//! into a [`Request`].
 
 mod reply;
 
@@ -28,24 +29,26 @@ use crate::request::{Caller, New, Request, Wanted, What};
 const READ_LOCK: i32 = 0;
 const WRITE_LOCK: i32 = 1;
 const UNLOCK: i32 = 2;
-/// The kernel sends releases in the background. Beyond this many it holds them back, and later requests would overtake them.
+/// Maximum number of background requests. The kernel sends releases in the background and holds them back
+/// beyond this limit, which would let later requests overtake them.
 const BACKGROUND_MAX: u16 = 1024;
 
 /// One mount, as the kernel sees it.
 #[derive(Debug)]
 pub(crate) struct Kernel {
     pub engine: Arc<Shared>,
-    /// Each request adds its own `pid`.
+    /// The caller for all requests of this mount. Each request fills in its own `pid`.
     pub caller: Caller,
 }
 
 impl Kernel {
-    /// Mounts. The session answers once it is run, on one thread, so that requests stay in their order.
+    /// Mounts the filesystem. The returned session answers requests once it is run, on a single thread, so
+    /// that they stay in order.
     pub fn mount(self, source: &str, mountpoint: &Path) -> io::Result<Session<Kernel>> {
         let mut config = fuser::Config::default();
         config.mount_options =
             vec![MountOption::FSName(source.to_owned()), MountOption::CUSTOM(format!("subtype={SUBTYPE}"))];
-        // With one user, the backing checks the rights.
+        // A single-user mount needs no kernel permission checks, because the backing performs them.
         if self.caller.allow_other {
             config.mount_options.push(MountOption::DefaultPermissions);
             config.acl = SessionACL::All;
@@ -108,14 +111,14 @@ fn timespec(time: Option<TimeOrNow>) -> Timespec {
 }
 
 impl fuser::Filesystem for Kernel {
-    /// The engine looks at the signals of callers itself.
+    /// Not supported, because the engine polls the callers' signals itself.
     fn interrupt(&self, _: &fuser::Request, _: fuser::RequestId) -> Result<(), fuser::Errno> {
         Err(fuser::Errno::ENOSYS)
     }
 
     fn init(&mut self, _: &Header, config: &mut KernelConfig) -> io::Result<()> {
         let locks = InitFlags::FUSE_POSIX_LOCKS | InitFlags::FUSE_FLOCK_LOCKS;
-        // An older kernel lacks some. Shared `mmap` needs Linux 6.6.
+        // Older kernels lack some of these capabilities. Shared `mmap` needs Linux 6.6.
         for wanted in [locks, InitFlags::FUSE_PARALLEL_DIROPS, InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP] {
             let _ = config.add_capabilities(wanted);
         }
@@ -151,7 +154,7 @@ impl fuser::Filesystem for Kernel {
         reply: ReplyAttr,
     ) {
         let times = Timestamps { last_access: timespec(accessed), last_modification: timespec(modified) };
-        // A truncation sets the time by itself, also for a user who may not set times.
+        // A truncation updates the times by itself, even for a user who may not set them.
         let times = (size.is_none() && accessed.or(modified).is_some()).then_some(times);
         let wanted = Wanted { mode, uid, gid, size, times };
         let what = What::SetAttr { handle: handle.map(|handle| handle.0), wanted };
@@ -276,7 +279,8 @@ impl fuser::Filesystem for Kernel {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        // The kernel does not know where the file ends for this client. Pages of a mapping go where they are.
+        // Ignore the kernel's offset for an append, because the kernel does not know where the file ends for
+        // this client. Pages of a memory mapping keep their offset.
         let appends =
             open_flags(flags.0).contains(OFlags::APPEND) && !how.contains(WriteFlags::FUSE_WRITE_CACHE);
         let clears_set_id = how.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID);

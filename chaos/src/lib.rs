@@ -1,13 +1,17 @@
-//! The races of a network filesystem, on one machine: several FUSE mounts over one plain folder, the *backing*.
+//! Reproduces the races of a network filesystem on one machine, with several FUSE mounts over one plain
+//! directory, the *backing*.
 //!
-//! [`eggs_chaos_core`] decides what each client sees. This crate has the files, the kernel, the processes and the clock. It knows nothing
-//! of clusters: a cluster becomes a backing through a command that mounts it.
+//! [`eggs_chaos_core`] decides what each client sees. This crate handles the files, the kernel, the processes
+//! and the clock. It does not depend on clusters: a cluster becomes a backing through a command that mounts
+//! it.
 //!
-//! Reading order. One request: `kernel` (in and out), `request`, `engine` (when it is answered), `filesystem` (how), `backing` (the
-//! system calls), `journal` (trace and logs). Mounts: `server` (all those of a backing), `socket` and `control` (how other processes
-//! reach it), `mountpoints` (checks and the sweep), `cluster`. Finding bugs: `trial` (one run), `recording`, `hunt`, `demo`.
+//! Suggested reading order. The path of one request: `kernel` (requests and replies), `request`, `engine`
+//! (when a request is answered), `filesystem` (how it is answered), `backing` (the system calls), `journal`
+//! (trace and logs). Mounts: `server` (all mounts of a backing), `socket` and `control` (how other processes
+//! reach the server), `mountpoints` (checks and cleanup), `cluster`. Finding bugs: `trial` (one run),
+//! `recording`, `hunt`, `demo`.
 //!
-//! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
+//! Items added to this crate after 0.3.0 are internal, unless `client/api.txt` lists them.
 
 mod backing;
 mod cluster;
@@ -36,10 +40,10 @@ pub use mountpoints::mounts_below;
 pub use server::{Joined, MountOptions, parse_client};
 pub use trial::{Ending, Verdict};
 
-/// Says whether the user wants the work to end. Long waits ask it again and again.
+/// A callback that returns whether the user wants the work to stop. Long waits poll it.
 pub type Stop<'a> = &'a dyn Fn() -> bool;
 
-/// A seed for users who name none. It is short enough to type.
+/// Returns a random seed for users who do not specify one. It is short enough to type.
 pub fn random_seed() -> u64 {
     use std::hash::{BuildHasher as _, RandomState};
     RandomState::new().hash_one(()) % 1_000_000_000

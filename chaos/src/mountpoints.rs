@@ -1,6 +1,8 @@
-//! The mountpoints of this host: where a chaos mount may be, which ones exist, and how they are removed.
+//! The mountpoints of this host: where a chaos mount may be placed, which chaos mounts exist, and how they
+//! are removed.
 //!
-//! The kernel's table says what is mounted. No function here looks into a chaos mount, whose process may be dead.
+//! All information comes from the kernel's mount table. No function here accesses a chaos mount, because its
+//! process may be dead.
 
 use std::fs::{DirBuilder, File};
 use std::io;
@@ -11,11 +13,11 @@ use eggs_mount_point::{Mounted, check_directory, full};
 
 use crate::error::{At as _, Error, Result};
 
-/// What the table shows as the type of chaos mounts, after `fuse.`.
+/// The filesystem type of chaos mounts in the mount table, after `fuse.`.
 pub(crate) const SUBTYPE: &str = "eggs-chaos";
 const TABLE: &str = "/proc/self/mountinfo";
 
-/// The full path of an empty directory at which nothing is mounted.
+/// Checks that `typed` is an empty directory at which nothing is mounted, and returns its full path.
 pub(crate) fn free_mountpoint(typed: &Path) -> Result<PathBuf> {
     let mountpoint = match full(typed) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -33,14 +35,15 @@ pub(crate) fn free_mountpoint(typed: &Path) -> Result<PathBuf> {
     }
 }
 
-/// The full path of a file or directory that a server writes to, which need not exist. In a chaos mount it would wait for itself.
+/// Returns the full path of a file or directory that a server writes to, which need not exist. Fails if the
+/// path is in a chaos mount, where the server would deadlock on itself.
 pub(crate) fn outside_mounts(typed: &Path, mountpoint: Option<&Path>) -> Result<PathBuf> {
     let path = std::path::absolute(typed).at(typed)?;
     let (existing, missing) = path
         .ancestors()
         .find_map(|above| Some((full(above).ok()?, path.strip_prefix(above).ok()?)))
         .ok_or_else(|| Error::at(typed, "it cannot be reached"))?;
-    // Once the missing part is made, either of these could lead anywhere.
+    // Reject `..` and dangling symlinks, which could lead anywhere once the missing directories are created.
     if missing.iter().any(|name| name == "..") {
         return Err(Error::at(typed, "it has `..` after a directory that does not exist"));
     }
@@ -53,13 +56,13 @@ pub(crate) fn outside_mounts(typed: &Path, mountpoint: Option<&Path>) -> Result<
     if is_inside { Err(Error::at(typed, "it must not be in a chaos mount")) } else { Ok(path) }
 }
 
-/// Makes a new directory in `above` that only this user can enter.
+/// Creates a new directory in `above` that only this user can enter.
 pub(crate) fn new_directory(above: &Path) -> Result<PathBuf> {
     let path = temporary_name(above);
     DirBuilder::new().mode(0o700).create(&path).at(above).map(|()| path)
 }
 
-/// Makes a temporary file that has no name.
+/// Creates an unlinked temporary file.
 pub(crate) fn nameless_file() -> Result<File> {
     let path = temporary_name(&std::env::temp_dir());
     let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&path).at(&path)?;
@@ -70,12 +73,12 @@ fn temporary_name(above: &Path) -> PathBuf {
     above.join(format!("eggs-chaos-{:08x}", crate::random_seed()))
 }
 
-/// The chaos mount that a full path is in.
+/// Returns the chaos mount that contains a full path.
 pub(crate) fn over(path: &Path) -> Result<Option<Mounted>> {
     Ok(Mounted::over(path).at(TABLE)?.filter(|mounted| mounted.is_fuse(SUBTYPE)))
 }
 
-/// The chaos mount at a full path. Fails if another filesystem is on top there.
+/// Returns the chaos mount at a full path. Fails if the topmost mount there is another filesystem.
 pub(crate) fn at(mountpoint: &Path) -> Result<Option<Mounted>> {
     match Mounted::at(mountpoint).at(TABLE)? {
         Some(mounted) if !mounted.is_fuse(SUBTYPE) => {
@@ -85,10 +88,11 @@ pub(crate) fn at(mountpoint: &Path) -> Result<Option<Mounted>> {
     }
 }
 
-/// The chaos mounts at or below a place, dead ones too, the deepest first. Users other than root get only their own.
+/// Returns the chaos mounts at or below `base`, including dead ones, deepest first. Users other than root get
+/// only their own mounts.
 ///
 /// # Errors
-/// The place cannot be reached. One that does not exist has no mounts.
+/// `base` cannot be accessed. A path that does not exist has no mounts, and is not an error.
 pub fn mounts_below(base: &Path) -> Result<Vec<PathBuf>> {
     let base = match full(base) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -106,7 +110,8 @@ pub fn mounts_below(base: &Path) -> Result<Vec<PathBuf>> {
     Ok(mountpoints)
 }
 
-/// Unmounts, unless this mount is gone already. If programs use it, it is detached, and they keep it. Returns whether they do.
+/// Unmounts a mount, unless it has already been removed. A mount that programs are using is detached lazily,
+/// and they keep access to it. Returns whether it was in use.
 pub(crate) fn detach(mounted: &Mounted) -> Result<bool> {
     let mountpoint = &mounted.mountpoint;
     let is_there = || {
@@ -127,6 +132,6 @@ pub(crate) fn detach(mounted: &Mounted) -> Result<bool> {
         }
         unmounted => unmounted.map(|()| false),
     };
-    // Another process may have been faster.
+    // Another process may have unmounted it first.
     if detached.is_err() && !is_there()? { Ok(false) } else { detached.at(mountpoint) }
 }

@@ -1,4 +1,5 @@
-//! What the kernel asks, and what it is answered. A request can be kept, because it may have to wait for its turn.
+//! What the kernel asks, and what it is answered. A request can be kept, because it may have to wait for its
+//! turn.
 
 use std::borrow::Cow;
 use std::ffi::OsString;

@@ -1,6 +1,8 @@
-//! All mounts of one backing, in one process: how they join and leave, and the orders that come through the socket.
+//! All mounts of one backing, in one process: how they join and leave, and the orders that come through the
+//! socket.
 //!
-//! No thread of a server touches one of its mounts. If the process were killed meanwhile, that thread would wait for ever.
+//! No thread of a server touches one of its mounts. If the process were killed meanwhile, that thread would
+//! wait for ever.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -134,7 +136,8 @@ impl Server {
         is_wanted(&mounts)
     }
 
-    /// Waits a while for the last mount to leave. Returns whether it has, or whether none has come and `is_late`.
+    /// Waits a while for the last mount to leave. Returns whether it has, or whether none has come and
+    /// `is_late`.
     pub fn has_ended(&self, limit: Duration, is_late: bool) -> bool {
         self.wait(limit, |mounts| mounts.is_ending || (is_late && mounts.live.is_empty()))
     }
@@ -219,7 +222,8 @@ impl Server {
         self.left.notify_all();
     }
 
-    /// Unmounts all mounts, closes the socket and takes the engine out. Programs that still use a mount get errors from then on.
+    /// Unmounts all mounts, closes the socket and takes the engine out. Programs that still use a mount get
+    /// errors from then on.
     pub fn close(&self) -> Option<Engine> {
         let _ = rustix::net::shutdown(&self.listener, rustix::net::Shutdown::Both);
         let live: Vec<Mounted> = {
@@ -353,7 +357,8 @@ fn forward(lines: &Receiver<String>, wire: &mut Wire) -> std::io::Result<()> {
     }
 }
 
-/// These threads are not joined: that of a mount lives as long as a program keeps the mount, and the others end with the server.
+/// These threads are not joined: that of a mount lives as long as a program keeps the mount, and the others
+/// end with the server.
 fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> Result<()> {
     thread::Builder::new().name(name.to_owned()).spawn(work).map(drop).at("a new thread")
 }

@@ -1,7 +1,8 @@
 //! The socket of a server, and the messages on it: one line of JSON each.
 //!
-//! Its name is abstract, so a killed server leaves nothing behind, and of two that start at once only one gets it. Such a name has no
-//! permissions: both ends check that the other one is of the same user, and the server that its peer is in its mount namespace.
+//! Its name is abstract, so a killed server leaves nothing behind, and of two that start at once only one
+//! gets it. Such a name has no permissions: both ends check that the other one is of the same user, and the
+//! server that its peer is in its mount namespace.
 
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::os::linux::net::SocketAddrExt as _;
@@ -84,7 +85,8 @@ impl Wire {
         Ok(Wire { stream: BufReader::new(stream), line: Vec::new() })
     }
 
-    /// Whether the other end is known to be in the mount namespace of this process, so that paths mean the same to both.
+    /// Whether the other end is known to be in the mount namespace of this process, so that paths mean the
+    /// same to both.
     pub fn shares_mounts(&self) -> bool {
         socket_peercred(self.stream.get_ref()).is_ok_and(|peer| {
             mount_namespace(&peer.pid.as_raw_nonzero().to_string()) == mount_namespace("self")
@@ -95,7 +97,8 @@ impl Wire {
         self.stream.get_mut().write_all((serde_json::to_string(message)? + "\n").as_bytes())
     }
 
-    /// The next message, or `None` when the connection has ended. Fails with `Interrupted` or `TimedOut` if it does not wait for it.
+    /// The next message, or `None` when the connection has ended. Fails with `Interrupted` or `TimedOut` if
+    /// it does not wait for it.
     pub fn receive<T: DeserializeOwned>(&mut self, limit: Duration, stop: Stop<'_>) -> io::Result<Option<T>> {
         let began = Instant::now();
         while !stop() {

@@ -131,7 +131,8 @@ impl Trial<'_> {
         self.mounts.iter().zip(1..).map(mount).collect()
     }
 
-    /// Starts the command once, or once in each mount. Each gets a process group, so that all it starts can be ended.
+    /// Starts the command once, or once in each mount. Each gets a process group, so that all it starts can
+    /// be ended.
     fn start(&self, folder: &Path, mountpoints: &[PathBuf], children: &mut Vec<Child>) -> Result<()> {
         let (program, arguments) =
             self.command.split_first().ok_or_else(|| Error("there is no command".to_owned()))?;
@@ -144,7 +145,8 @@ impl Trial<'_> {
                 let is_path = program.as_encoded_bytes().contains(&b'/');
                 let program =
                     if is_path { std::path::absolute(program).at(program)?.into() } else { program.clone() };
-                // Until its exec, a child has this server's descriptors. So it may enter the mount only afterwards.
+                // Until its exec, a child has this server's descriptors. So it may enter the mount only
+                // afterwards.
                 command.args(["-c", r#"cd "$CHAOS_MOUNT" && exec "$@""#, "sh"]).arg(program);
                 command.env("CHAOS_MOUNT", mountpoint).env("CHAOS_CLIENT", number.to_string());
             }
@@ -261,7 +263,8 @@ impl Drop for Workplace {
     }
 }
 
-/// Removes the folder of a run, if there is one. Refuses if something is mounted in it, whose files are not ours.
+/// Removes the folder of a run, if there is one. Refuses if something is mounted in it, whose files are not
+/// ours.
 pub(crate) fn remove(folder: &Path) -> Result<()> {
     let mut mounts = eggs_mount_point::Mounted::all().at(folder)?.into_iter();
     if let Some(mounted) = mounts.find(|mounted| mounted.mountpoint.starts_with(folder)) {

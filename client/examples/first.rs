@@ -7,10 +7,10 @@ async fn main() -> Result<()> {
     let client = Client::builder().address("127.0.0.1:5000").connect().await?;
     client.mkdir_all("/demo").await?;
 
-    // A short file. `Replace::File` replaces one of that name; the default refuses.
+    // Store a short file. `Replace::File` replaces an existing file, whereas the default is to fail.
     client.make("/demo/short").replace(Replace::File).file("hello").await?;
 
-    // A long file, piece by piece. It has no name until `finish` has returned.
+    // Write a long file piece by piece. It has no name until `finish` has returned.
     let mut writer = client.make("/demo/long").replace(Replace::File).writer().await?;
     for line in 0..100_000 {
         writer.write(format!("line {line}\n").as_bytes()).await?;
@@ -18,7 +18,7 @@ async fn main() -> Result<()> {
     let published = writer.finish().await?;
     println!("{} bytes, CRC-32 {:08x}", published.size, published.crc);
 
-    // All of a file, at most 1 MiB; and a part of one.
+    // Read a whole file of at most 1 MiB, and then part of a file.
     let contents = client.open("/demo/short").await?.read_all(1 << 20).await?;
     let part = client.open("/demo/long").await?.read_at(5, 10).await?;
     println!("{contents:?} {part:?}");

@@ -1,6 +1,6 @@
-//! Cuts work into requests, and puts the answers back in order.
+//! Splits work into batched requests, and restores the order of the results.
 
-/// What a request is cut by.
+/// Size limits for one request.
 pub(crate) struct Cut {
     pub bytes_max: usize,
     pub items_max: usize,
@@ -25,7 +25,7 @@ pub(crate) fn cut_up<I>(items: Vec<I>, cut: &Cut, bytes_of: impl Fn(&I) -> usize
     requests
 }
 
-/// Answers in the order of their numbers.
+/// Sorts the results by their indexes, and drops the indexes.
 pub(crate) fn in_order<T>(mut answers: Vec<(usize, T)>) -> Vec<T> {
     answers.sort_unstable_by_key(|(n, _)| *n);
     answers.into_iter().map(|(_, answer)| answer).collect()

@@ -14,24 +14,26 @@ use crate::types::{ClusterSecret, Options};
 
 /// # Connecting
 impl Client {
-    /// Begins a connection. Without any setting, it goes to the cluster of `eggsctl up` on this host.
+    /// Returns a builder for a connection. By default, it connects to the cluster that `eggsctl up` runs on
+    /// this host.
     pub fn builder() -> ClientBuilder {
         ClientBuilder::default()
     }
 
-    /// By what this client recognises its cluster, and the pass that it shows. `eggsctl dashboard` makes a request of its own with it.
+    /// Returns the credentials that this client uses to recognise its cluster, and the pass that it presents.
+    /// `eggsctl dashboard` uses them for a request of its own.
     #[doc(hidden)]
     pub fn trust(&self) -> Option<&Trust> {
         self.shared.trust.as_ref()
     }
 }
 
-/// Where a cluster is, who connects to it, and how long the client waits ([`Client::builder`]).
+/// Connection settings: the cluster's addresses, the credentials and the timeouts ([`Client::builder`]).
 #[derive(Debug, Clone, Default)]
 #[must_use]
 pub struct ClientBuilder {
     options: Options,
-    /// If there are any, they replace those of `options`.
+    /// Registry addresses. If not empty, they replace the addresses in `options`.
     addresses: Vec<String>,
     login: Option<Login>,
     renewal_file: Option<PathBuf>,
@@ -44,7 +46,8 @@ impl From<Options> for ClientBuilder {
 }
 
 impl ClientBuilder {
-    /// Adds an address of the registry, `host:port`. One that answers is enough, since it names the others. Default: `127.0.0.1:5000`.
+    /// Adds a registry address, `host:port`. One reachable address is enough, because the registry returns
+    /// the other addresses. Default: `127.0.0.1:5000`.
     pub fn address(mut self, address: impl ToString) -> Self {
         self.addresses.push(address.to_string());
         self
@@ -55,14 +58,16 @@ impl ClientBuilder {
         addresses.into_iter().fold(self, Self::address)
     }
 
-    /// Connects to the cluster of this login, as its user. The login has the addresses, so other addresses and the secret are ignored.
+    /// Connects to this login's cluster as the login's user. The login contains the addresses, so other
+    /// addresses and the secret are ignored.
     pub fn login(mut self, login: Login) -> Self {
         self.login = Some(login);
         self
     }
 
-    /// Names the file from which the [`login`](Self::login) was loaded. If the cluster rejects the login later, the client continues with a
-    /// renewed login of the same user in that file. A client that finds its login by itself always does so.
+    /// Sets the file from which the [`login`](Self::login) was loaded. If the cluster later rejects the
+    /// login, the client continues with a renewed login for the same user from that file. A client that finds
+    /// its login automatically always does so.
     pub fn renew_login_from(mut self, file: impl Into<PathBuf>) -> Self {
         self.renewal_file = Some(file.into());
         self
@@ -74,27 +79,30 @@ impl ClientBuilder {
         self
     }
 
-    /// How long an operation is tried before the cluster counts as unreachable. Default: 30 s. The time begins again whenever
-    /// an overloaded leader tells a bulk write to wait. For a hard limit, drop the operation's future.
+    /// Sets how long an operation is retried before the cluster counts as unreachable. Default: 30 s. The
+    /// timeout restarts whenever an overloaded leader tells a bulk write to wait. For a hard limit, drop the
+    /// operation's future.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.options.timeout = timeout;
         self
     }
 
-    /// How long a transfer of a block may stand still before it has failed. Default: 10 s.
+    /// Sets how long a block transfer may stall before it fails. Default: 10 s.
     pub fn block_timeout(mut self, timeout: Duration) -> Self {
         self.options.block_timeout = timeout;
         self
     }
 
-    /// How long a metadata replica may be silent before the others are asked too. Default: 0.5 s.
+    /// Sets how long to wait for a metadata replica before sending the request to the other replicas too.
+    /// Default: 0.5 s.
     pub fn another_after(mut self, silence: Duration) -> Self {
         self.options.another_after = silence;
         self
     }
 
-    /// When a fetch takes longer than usual, or longer than `after_max`, other blocks are fetched too. With `None`, reads work around
-    /// failures only. Default: 1 s.
+    /// Configures hedged reads. When a fetch takes longer than usual, or longer than `after_max`, other
+    /// blocks are fetched too. If `after_max` is `None`, other blocks are only fetched after a failure.
+    /// Default: 1 s.
     pub fn hedge(mut self, after_max: Option<Duration>) -> Self {
         self.options.hedge = after_max.is_some();
         self.options.hedge_after_max = after_max.unwrap_or(self.options.hedge_after_max);
@@ -107,7 +115,8 @@ impl ClientBuilder {
         self
     }
 
-    /// For the dashboard, which signs passes for its visitors and renews them in `trust`. No stored login is used.
+    /// Connects with the given credentials, ignoring any stored login. Used by the dashboard, which signs
+    /// passes for its visitors and renews them in `trust`.
     #[doc(hidden)]
     pub fn connect_showing(self, trust: Option<Trust>) -> BoxFuture<'static, Result<Client>> {
         let options = Options { shuckle: self.addresses, ..self.options };
@@ -119,14 +128,15 @@ impl ClientBuilder {
         })
     }
 
-    /// Finds the cluster at whichever address answers. Tries until the timeout.
+    /// Connects to the cluster at whichever address responds, retrying until the timeout.
     ///
-    /// Without a login or the secret, the client uses the login in the file that `EGGS_LOGIN_FILE` names, or else the one that
-    /// `eggsctl login` has stored, if that is for one of the addresses. A closed cluster needs a login, unless it runs on this host as the
-    /// same user. The file of the login gets the addresses of hosts that join the registry later.
+    /// If neither a login nor the secret was set, the client uses the login in the file named by
+    /// `EGGS_LOGIN_FILE`, or else the login stored by `eggsctl login`, provided that it is for one of the
+    /// addresses. A closed cluster requires a login, unless it runs on this host as the same user. The
+    /// addresses of hosts that join the registry later are added to the login file.
     ///
-    /// If a closed cluster at another address rejects the client, the stored login is tried there, too. A login is sent only after
-    /// the server has proved in TLS that it belongs to the login's cluster.
+    /// If a closed cluster at another address rejects the client, the stored login is tried there too. A
+    /// login is only sent after the server has proved through TLS that it belongs to the login's cluster.
     pub fn connect(self) -> BoxFuture<'static, Result<Client>> {
         let ClientBuilder { mut options, addresses, login, renewal_file } = self;
         Box::pin(async move {
@@ -160,10 +170,11 @@ impl ClientBuilder {
     }
 }
 
-/// Tries the stored login at addresses that it does not list, after these have rejected a client without a login.
+/// Tries the stored login at addresses that it does not list, after those addresses have rejected a client
+/// without a login.
 ///
-/// The login's file does not get these addresses. A copy or a trial restore of the cluster has the same identity, and later commands
-/// must not go there by accident.
+/// The addresses are not added to the login file. A copy or a trial restore of the cluster has the same
+/// identity, and later commands must not connect to it by accident.
 async fn connect_at_new_address(options: Options, refusal: ClientError) -> Result<Client> {
     let Some(file) = Login::file() else { return Err(ClientError::login_without_home()) };
     let Some(login) = Login::find()? else { return Err(refusal) };

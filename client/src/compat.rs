@@ -1,5 +1,6 @@
-//! Calls of earlier releases that have a successor. They stay so that programs keep compiling. They are hidden rather than
-//! deprecated, so that builds which deny warnings pass too. Each only calls its successor.
+//! Superseded methods from earlier releases, kept so that existing programs still compile. They are hidden
+//! rather than deprecated, so that builds which deny warnings keep passing too. Each method only calls its
+//! replacement.
 
 use std::path::Path as LocalPath;
 use std::time::Duration;
@@ -265,7 +266,7 @@ impl Directory {
     }
 }
 
-// 0.1.0 had the calls of `Upkeep` here.
+// In 0.1.0, the methods of `Upkeep` were defined on `Client`.
 #[doc(hidden)]
 impl Client {
     pub async fn files_of_shard(

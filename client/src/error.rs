@@ -44,7 +44,8 @@ pub enum ClientError {
     /// Too many blocks of a span are missing or damaged.
     #[error("data lost: {path} ({file}), span at {offset}: {missing}")]
     DataLost { file: InodeId, path: String, offset: u64, missing: String },
-    /// The bytes that were read have another checksum than those that were written, and the client cannot repair them.
+    /// The bytes that were read have another checksum than those that were written, and the client cannot
+    /// repair them.
     #[error("corrupt: {path} ({file}): {what}")]
     Corrupt { file: InodeId, path: String, what: String },
     /// A block could not be written anywhere.
@@ -96,8 +97,8 @@ pub enum Refusal {
     Other,
 }
 
-// `Refusal` is released and cannot get variants. So `is_not_kept`, `is_full` and the like compare the reason with the constant
-// from which this file has made it. No other code looks at the words of an error.
+// `Refusal` is released and cannot get variants. So `is_not_kept`, `is_full` and the like compare the reason
+// with the constant from which this file has made it. No other code looks at the words of an error.
 impl ClientError {
     /// Why the cluster refused. `None` for all other errors.
     pub fn refusal(&self) -> Option<Refusal> {
@@ -115,12 +116,14 @@ impl ClientError {
         self.refusal() == Some(Refusal::Exists)
     }
 
-    /// Whether it is about a time of which something was purged or collected, so that the cluster does not know what was there.
+    /// Whether it is about a time of which something was purged or collected, so that the cluster does not
+    /// know what was there.
     pub fn is_not_kept(&self) -> bool {
         matches!(self, ClientError::Refused { kind: Refusal::Other, reason, .. } if reason.ends_with(NOT_KEPT))
     }
 
-    /// Whether a disk is full. [`Refusal::NoSpace`] also stands for too few disks that take blocks, which may only be down.
+    /// Whether a disk is full. [`Refusal::NoSpace`] also stands for too few disks that take blocks, which may
+    /// only be down.
     pub fn is_full(&self) -> bool {
         let full = ShardError::NoSpace.to_string();
         matches!(self, ClientError::Refused { kind: Refusal::NoSpace, reason, .. } if reason.starts_with(&full))
@@ -137,7 +140,8 @@ impl ClientError {
         matches!(self, ClientError::Refused { kind: Refusal::Expired, reason, .. } if *reason == ended)
     }
 
-    /// Whether a name cannot be moved or linked to a directory that is in other areas, as with `EXDEV`. A copy can be made there.
+    /// Whether a name cannot be moved or linked to a directory that is in other areas, as with `EXDEV`. A
+    /// copy can be made there.
     pub fn is_other_area(&self) -> bool {
         matches!(self, ClientError::Refused { reason, .. } if *reason == ShardError::OtherArea.to_string())
     }
@@ -147,7 +151,8 @@ impl ClientError {
         matches!(self, ClientError::Refused { kind: Refusal::PermissionDenied, reason, .. } if reason.ends_with(IN_AREA))
     }
 
-    /// Whether an object lock or a legal hold forbids the change, as with `EPERM`. The refusal is [`Refusal::PermissionDenied`].
+    /// Whether an object lock or a legal hold forbids the change, as with `EPERM`. The refusal is
+    /// [`Refusal::PermissionDenied`].
     pub fn is_object_locked(&self) -> bool {
         let locked = ShardError::ObjectLocked.to_string();
         matches!(self, ClientError::Refused { kind: Refusal::PermissionDenied, reason, .. } if reason.starts_with(&locked))
@@ -307,7 +312,8 @@ impl ClientError {
         ClientError::refused(kind, code, path)
     }
 
-    /// The past of a name is gone. `oldest`: the first instant that can still be read, in nanoseconds; 0 if that is not known.
+    /// The past of a name is gone. `oldest`: the first instant that can still be read, in nanoseconds; 0 if
+    /// that is not known.
     pub(crate) fn collected(oldest: u64, path: impl fmt::Display) -> ClientError {
         if oldest == 0 {
             let reason = format!("that version is {NOT_KEPT}");

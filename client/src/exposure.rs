@@ -1,4 +1,5 @@
-//! What can delete the files at a path, and who can see them without a login. Doors compare this before and after they move files.
+//! What can delete the files at a path, and who can see them without a login. Doors compare this before and
+//! after they move files.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -22,7 +23,8 @@ impl<'a> Internal<'a> {
         Box::pin(async move { self.0.exposure(path).await.map(|(_, exposure)| exposure).unwrap_or_default() })
     }
 
-    /// For people: what is new for the files at `path`, which had the exposure `before`. What they have carried there counts as new.
+    /// For people: what is new for the files at `path`, which had the exposure `before`. What they have
+    /// carried there counts as new.
     pub fn exposure_notes(self, path: &'a [u8], before: &'a Exposure) -> BoxFuture<'a, Vec<String>> {
         Box::pin(async move {
             let client = self.0;

@@ -16,7 +16,8 @@ pub struct Exposure {
     pub(crate) above: Vec<InodeId>,
 }
 
-/// While this lives, the client may copy within some quotas although they are full, because it will delete the original.
+/// While this lives, the client may copy within some quotas although they are full, because it will delete
+/// the original.
 #[derive(Debug)]
 pub struct MoveWithin {
     pub(crate) client: Client,

@@ -46,7 +46,8 @@ pub enum KeyChange {
     Removed(Bytes),
 }
 
-/// Follows one key or all keys of a directory. Keys have no past, so of changes in quick succession it may see only the last.
+/// Follows one key or all keys of a directory. Keys have no past, so of changes in quick succession it may
+/// see only the last.
 #[derive(Debug)]
 pub struct KeyWatch {
     directory: Directory,
@@ -58,7 +59,8 @@ pub struct KeyWatch {
 
 /// # Keys
 impl Client {
-    /// The key at a path, whose directory must exist. A key holds up to 4 KiB. It is not a file, and a file may have the same name.
+    /// The key at a path, whose directory must exist. A key holds up to 4 KiB. It is not a file, and a file
+    /// may have the same name.
     ///
     /// ```no_run
     /// # async fn example(client: eggs_client::Client) -> eggs_client::Result<()> {
@@ -140,8 +142,9 @@ impl Key {
         self.if_number(0)
     }
 
-    /// The key goes after this time: from a second to a week. It never goes early, but the time starts again when its shard gets a new
-    /// leader. Default: [`put`](Self::put) keeps it, and [`hold`](Self::hold) takes 30 s.
+    /// The key goes after this time: from a second to a week. It never goes early, but the time starts again
+    /// when its shard gets a new leader. Default: [`put`](Self::put) keeps it, and [`hold`](Self::hold) takes
+    /// 30 s.
     pub fn lifetime(self, lifetime: Duration) -> Key {
         Key { lifetime: Some(lifetime), ..self }
     }
@@ -156,7 +159,8 @@ impl Key {
         self.change(self.putting(value.into(), self.lifetime)?).await
     }
 
-    /// Sets the value, and renews the key until the guard is dropped, which removes it. If the key is replaced or removed, the guard is lost.
+    /// Sets the value, and renews the key until the guard is dropped, which removes it. If the key is
+    /// replaced or removed, the guard is lost.
     pub fn hold(&self, value: impl Into<Bytes>) -> BoxFuture<'_, Result<Guard>> {
         self.hold_bytes(value.into())
     }
@@ -229,8 +233,8 @@ impl Key {
 }
 
 impl KeyWatch {
-    /// The first call returns the keys that are there. Each further one waits for changes. After an error, or if it is dropped, the next
-    /// call misses nothing.
+    /// The first call returns the keys that are there. Each further one waits for changes. After an error, or
+    /// if it is dropped, the next call misses nothing.
     ///
     /// # Errors
     /// `NotFound`: the directory was removed.
@@ -250,7 +254,8 @@ impl KeyWatch {
         })
     }
 
-    /// Keys that are gone may have moved to the directory that has taken the place of this one. Then the watch follows them.
+    /// Keys that are gone may have moved to the directory that has taken the place of this one. Then the
+    /// watch follows them.
     async fn next_keys(&mut self) -> Result<(Vec<KeyValue>, u64)> {
         let mut read = match self.wait().await {
             Ok(()) => self.directory.read_keys(self.name.clone()).await,

@@ -24,8 +24,8 @@ mod settings;
 
 mod admin;
 mod compat;
-// The janitor and `eggsctl` are other crates, so they need it to be public. It is hidden because other programs need nothing of it, and it
-// changes with the janitor.
+// The janitor and `eggsctl` are other crates, so they need it to be public. It is hidden because other
+// programs need nothing of it, and it changes with the janitor.
 #[doc(hidden)]
 pub mod upkeep;
 // The same for gateways and servers.
@@ -162,8 +162,8 @@ pub struct Client {
 /// All snapshots, and when they were read.
 type Pinned = (Instant, Arc<Keepers>);
 
-/// A directory that was found once ([`Client::directory`]), so that calls need no look-up. It stays the same directory whatever happens
-/// to its name.
+/// A directory that was found once ([`Client::directory`]), so that calls need no look-up. It stays the same
+/// directory whatever happens to its name.
 #[derive(Debug, Clone)]
 pub struct Directory {
     client: Client,
@@ -180,8 +180,9 @@ impl Client {
         Client { shared, pinned: Arc::default() }
     }
 
-    /// Moves the connections for metadata to another runtime. One thread of its own answers a lone request sooner than a runtime whose
-    /// workers wake each other. Connections for blocks stay on the current runtime.
+    /// Moves the connections for metadata to another runtime. One thread of its own answers a lone request
+    /// sooner than a runtime whose workers wake each other. Connections for blocks stay on the current
+    /// runtime.
     #[doc(hidden)]
     pub fn make_calls_on(&self, runtime: tokio::runtime::Handle) {
         self.shared.make_calls_on(vec![runtime]);
@@ -198,12 +199,14 @@ impl Client {
         self.shared.now()
     }
 
-    /// The time from which locks and other deadlines count. It is [`Client::now`], unless a wrong clock has once moved that ahead.
+    /// The time from which locks and other deadlines count. It is [`Client::now`], unless a wrong clock has
+    /// once moved that ahead.
     pub fn date(&self) -> Time {
         self.date_of(self.now())
     }
 
-    /// Keeps at most this many reads of contents in flight, and as many writes. Each asks the disks of one span. Only the first call counts.
+    /// Keeps at most this many reads of contents in flight, and as many writes. Each asks the disks of one
+    /// span. Only the first call counts.
     pub fn limit_requests(&self, most: std::num::NonZeroU16) {
         self.shared.read_limit.set(most);
         self.shared.write_limit.set(most);
@@ -250,7 +253,8 @@ impl Client {
         self.shared.counters.snapshot(cache.unwrap_or_default())
     }
 
-    /// Waits for background work: giving up the files of dropped writers and reserved places, reporting damaged blocks, and filling the cache.
+    /// Waits for background work: giving up the files of dropped writers and reserved places, reporting
+    /// damaged blocks, and filling the cache.
     pub async fn close(&self) {
         self.shared.tasks.close();
         self.shared.tasks.wait().await;

@@ -32,7 +32,8 @@ pub struct NewLock<'a> {
     attributes: Option<NewAttributes>,
 }
 
-/// A lock or key that this process holds. It is renewed in the background, and given back when this is dropped.
+/// A lock or key that this process holds. It is renewed in the background, and given back when this is
+/// dropped.
 #[derive(Debug)]
 #[must_use = "it is given back when it is dropped"]
 pub struct Guard {
@@ -44,8 +45,8 @@ pub struct Guard {
 
 /// # Locks
 impl Client {
-    /// Begins to lock the file at a path, which is created if it is missing. The lock stays with the file when that is saved or renamed.
-    /// It is advisory: it only keeps out others that lock.
+    /// Begins to lock the file at a path, which is created if it is missing. The lock stays with the file
+    /// when that is saved or renamed. It is advisory: it only keeps out others that lock.
     ///
     /// ```no_run
     /// # async fn example(client: eggs_client::Client) -> eggs_client::Result<()> {
@@ -68,16 +69,17 @@ impl Client {
         }
     }
 
-    /// Waits until all that earlier holders have sent to this directory under their [`Fence`] has happened, or never will. `number` is that
-    /// of the new [`Guard`]. Taking a lock does this for the directory of its file.
+    /// Waits until all that earlier holders have sent to this directory under their [`Fence`] has happened,
+    /// or never will. `number` is that of the new [`Guard`]. Taking a lock does this for the directory of its
+    /// file.
     pub fn settle(&self, directory: InodeId, number: u64) -> BoxFuture<'_, Result<()>> {
         // A shard answers for an instant only once its clock has passed it.
         let stat = pb::Stat { inode: directory.0, at: number };
         Box::pin(async move { if_found(self.shared.ask_about(directory, stat).await).map(drop) })
     }
 
-    /// Asks the shard of a file for the ticket that a user with grants needs to lock it. What was answered from memory has brought none.
-    /// Returns the identity of the file, if the user may read it.
+    /// Asks the shard of a file for the ticket that a user with grants needs to lock it. What was answered
+    /// from memory has brought none. Returns the identity of the file, if the user may read it.
     #[doc(hidden)]
     pub fn fetch_lock_ticket(&self, file: InodeId) -> BoxFuture<'_, Result<Option<u64>>> {
         Box::pin(async move {
@@ -88,8 +90,9 @@ impl Client {
         })
     }
 
-    /// The area of the grant by which this user locks a file. A lease ends with each grant that it has used, so a caller that locks in
-    /// several areas takes a lease for each. 0 if the user needs only one. `None`: call [`Client::fetch_lock_ticket`] first.
+    /// The area of the grant by which this user locks a file. A lease ends with each grant that it has used,
+    /// so a caller that locks in several areas takes a lease for each. 0 if the user needs only one. `None`:
+    /// call [`Client::fetch_lock_ticket`] first.
     #[doc(hidden)]
     pub fn lock_area(&self, identity: u64) -> Option<u64> {
         let grants = self.shared.rights().map_or(0, |(_, grants)| grants.len());
@@ -127,7 +130,8 @@ impl<'a> NewLock<'a> {
         NewLock { shared, ..self }
     }
 
-    /// Makes it a semaphore: takes any one of this many slots. A lock without slots conflicts with all of them.
+    /// Makes it a semaphore: takes any one of this many slots. A lock without slots conflicts with all of
+    /// them.
     pub fn slots(self, slots: u32) -> Self {
         NewLock { slots: Some(slots), ..self }
     }
@@ -137,7 +141,8 @@ impl<'a> NewLock<'a> {
         NewLock { wait, ..self }
     }
 
-    /// How long the lock outlives a holder that has died or is cut off: from a second to a week. Default: 30 s.
+    /// How long the lock outlives a holder that has died or is cut off: from a second to a week. Default: 30
+    /// s.
     pub fn lifetime(self, lifetime: Duration) -> Self {
         NewLock { lifetime, ..self }
     }
@@ -294,8 +299,8 @@ impl Guard {
         }
     }
 
-    /// The fencing number, which is higher than that of every earlier holder. Pass it to other systems, so that they can refuse a holder
-    /// that was stopped and has lost its turn.
+    /// The fencing number, which is higher than that of every earlier holder. Pass it to other systems, so
+    /// that they can refuse a holder that was stopped and has lost its turn.
     pub fn number(&self) -> u64 {
         self.number
     }
@@ -305,12 +310,14 @@ impl Guard {
         self.slot
     }
 
-    /// For files that must get their names only while this is held. It does not cover a key that another process replaces or removes.
+    /// For files that must get their names only while this is held. It does not cover a key that another
+    /// process replaces or removes.
     pub fn fence(&self) -> Fence {
         self.lease.fence()
     }
 
-    /// Whether it was renewed within 4/5 of its lifetime. After an outage this becomes true again, unless it has expired.
+    /// Whether it was renewed within 4/5 of its lifetime. After an outage this becomes true again, unless it
+    /// has expired.
     pub fn is_held(&self) -> bool {
         self.lease.is_trusted()
     }
@@ -340,7 +347,8 @@ impl Guard {
         })
     }
 
-    /// Gives it back, and waits until the cluster knows. If a fenced publication got no answer, it is left to expire instead.
+    /// Gives it back, and waits until the cluster knows. If a fenced publication got no answer, it is left to
+    /// expire instead.
     ///
     /// # Errors
     /// [`ClientError::is_lease_lost`]: it was gone already.

@@ -1,7 +1,7 @@
 //! What a client has done so far: counters, and a tracing span for each request.
 //!
-//! The counters belong to the client, not to a global recorder, so a program gets them without installing one, and the clients of one
-//! process do not mix.
+//! The counters belong to the client, not to a global recorder, so a program gets them without installing
+//! one, and the clients of one process do not mix.
 
 use std::fmt::Write as _;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -11,7 +11,8 @@ use eggs_proto::pb;
 use futures_util::FutureExt as _;
 use tracing::{Instrument as _, Span};
 
-/// The upper bounds of the latency buckets: from a request served from memory to one that waits for an election.
+/// The upper bounds of the latency buckets: from a request served from memory to one that waits for an
+/// election.
 const BUCKETS_US: [u64; 13] =
     [250, 500, 1000, 2500, 5000, 10_000, 25_000, 50_000, 100_000, 250_000, 1_000_000, 2_500_000, 10_000_000];
 
@@ -39,13 +40,15 @@ const KINDS: [&str; 8] = [
     "block_erase",
 ];
 
-/// The counters of a client and its clones at one moment ([`Client::metrics`](crate::Client::metrics)). They only grow.
+/// The counters of a client and its clones at one moment ([`Client::metrics`](crate::Client::metrics)). They
+/// only grow.
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct Metrics {
     /// One for each kind of request.
     pub requests: Vec<RequestMetrics>,
-    /// Bytes fetched from disks, with parity and what was read ahead. Tiny files are stored with their metadata, and do not count.
+    /// Bytes fetched from disks, with parity and what was read ahead. Tiny files are stored with their
+    /// metadata, and do not count.
     pub block_bytes_read: u64,
     /// Bytes written to disks, with parity and copies.
     pub block_bytes_written: u64,
@@ -54,7 +57,8 @@ pub struct Metrics {
     /// Reads that computed data from parity, because a block was late, damaged or unreachable.
     pub reconstructions: u64,
     pub cache: CacheMetrics,
-    /// Look-ups that were answered from memory because the cluster was away ([`Client::answer_offline`](crate::Client::answer_offline)).
+    /// Look-ups that were answered from memory because the cluster was away
+    /// ([`Client::answer_offline`](crate::Client::answer_offline)).
     pub offline_answers: u64,
 }
 
@@ -87,11 +91,13 @@ pub struct CacheMetrics {
     pub capacity_bytes: u64,
 }
 
-/// The finished requests of one kind. A request that is dropped before its end, as the loser of a hedge is, does not count.
+/// The finished requests of one kind. A request that is dropped before its end, as the loser of a hedge is,
+/// does not count.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct RequestMetrics {
-    /// `shard_read`, `shard_write`, `coordinator`, `registry`, `block_fetch`, `block_write`, `block_check` or `block_erase`.
+    /// `shard_read`, `shard_write`, `coordinator`, `registry`, `block_fetch`, `block_write`, `block_check` or
+    /// `block_erase`.
     pub kind: &'static str,
     /// A request counts once, however many operations or blocks it has and however often it is sent.
     pub count: u64,
@@ -229,7 +235,8 @@ impl Counters {
         self.requests[kind as usize].retries.add(1);
     }
 
-    /// The numbers of a report of activity, since the client began. Requests to the registry do not count, because reports are such.
+    /// The numbers of a report of activity, since the client began. Requests to the registry do not count,
+    /// because reports are such.
     pub fn activity(&self) -> pb::Activity {
         let sum = |kinds: &[Kind], of: fn(&RequestCounters) -> u64| -> u64 {
             kinds.iter().map(|&kind| of(&self.requests[kind as usize])).sum()

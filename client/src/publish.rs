@@ -1,18 +1,20 @@
-//! A finished tree takes the place of another one at one instant.
+//! Atomically replaces a tree with a finished, staged tree.
 //!
-//! 1. The new tree notes which one it replaces, in an extended attribute.
-//! 2. The directories of the new tree get the settings of those that they replace, by a [`Handover`].
-//! 3. As a step of that, the two names are exchanged, if they still lead where they did.
-//! 4. The old tree, which has the name of the new one now, gets a name of its own, so that it is not taken for what is
-//!    staged next.
-//! 5. After a pause for its readers (`replaced`), the old tree is removed, unless it was moved away meanwhile. If the removal is cut
-//!    short, the next call does it.
+//! 1. The new tree records which tree it replaces, in an extended attribute.
+//! 2. A [`Handover`] gives the directories of the new tree the settings of the directories that they replace.
+//! 3. As one step of the handover, the two names are exchanged, provided that their targets have not changed.
+//! 4. The old tree, which is now at the staging path, is renamed so that it is not mistaken for the next
+//!    staged tree.
+//! 5. After a pause for its readers (`replaced`), the old tree is removed, unless it was moved away in the
+//!    meantime. If the removal is interrupted, the next call finishes it.
 //!
-//! A call succeeds only if it has published what it found at the staging path. If there is nothing, it cannot know whether that was
-//! published before or never made, so it fails and says how old the destination is.
+//! A call succeeds only if it has published what it found at the staging path. If nothing is there, it cannot
+//! know whether the tree was already published or never created, so it fails and reports the age of the
+//! destination.
 //!
-//! A program that is killed between steps 3 and 4 leaves the old tree at the staging path, and the next tree may be put into it. The
-//! note, and the instant that both names have in common since the exchange, show this. Then the next call changes nothing.
+//! A program that is killed between steps 3 and 4 leaves the old tree at the staging path, and the next tree
+//! may then be written into it. The next call detects this from the extended attribute and from the creation
+//! time that both names share since the exchange, and changes nothing.
 
 use bytes::Bytes;
 use eggs_proto::limits::NAME_BYTES_MAX;
@@ -35,26 +37,30 @@ use crate::settings::handover::{DroppedPolicy, Handover};
 use crate::types::{AttributeChanges, Entry, ListOptions, Metadata, Replace, Resolved};
 
 const REPLACES: &[u8] = b"eggs.replaces";
-/// Other programs may change the names between the look-up and the exchange.
+/// Maximum number of attempts. Other programs may change the names between the lookup and the exchange.
 const TRIES: usize = 10;
 
-/// What [`Client::publish`] has done.
+/// The result of [`Client::publish`].
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Publication {
-    /// What has the name now.
+    /// The published inode, which now has the destination name.
     pub inode: InodeId,
-    /// The instant at which it got the name. [`Client::at`] reads it as it was then, whatever is published later.
+    /// The instant at which the inode got the name. [`Client::at`] reads the tree as it was then, regardless
+    /// of later publications.
     pub at: Time,
-    /// What had the name before.
+    /// The inode that had the name before, if any.
     pub replaced: Option<InodeId>,
-    /// Policies and other settings of the old tree that the new one has not got.
+    /// Policies and other settings of the old tree that were not transferred to the new tree.
     pub dropped: Vec<DroppedPolicy>,
-    /// Always `None`: nothing is published if a part of the old tree cannot be read, since its settings would be lost.
+    /// Always `None`: nothing is published if a part of the old tree cannot be read, since its settings would
+    /// be lost.
     pub not_read: Option<ClientError>,
-    /// Why the old tree, or a part of it, is still there. The next call with the same staging path removes it.
+    /// The error that prevented the removal of all or part of the old tree. The next call with the same
+    /// staging path removes it.
     pub not_removed: Option<ClientError>,
-    /// Whether a directory with versioning was replaced before all hosts were upgraded. Its versions have gone along with it.
+    /// Whether a directory with versioning was replaced before all hosts were upgraded. In that case, its
+    /// versions have moved away with it.
     #[doc(hidden)]
     pub has_moved_versions: bool,
 }
@@ -63,17 +69,18 @@ pub struct Publication {
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum PublishError {
-    /// Nothing is at the staging path. `since`: when the destination got its name, if it exists.
+    /// Nothing is at the staging path. `since` is when the destination got its name, if it exists.
     #[error("nothing is staged")]
     NotStaged { since: Option<Time> },
-    /// An earlier call exchanged the two at this instant, and was interrupted. The staging path has the old tree, and what was put
-    /// into it since. Remove it, and stage the new one again.
+    /// An earlier call exchanged the two trees at the instant `at`, and was interrupted. The staging path
+    /// holds the old tree, plus anything that was written into it since. Remove it, and stage the new tree
+    /// again.
     #[error("the staging path has the old tree of an interrupted call")]
     Interrupted { at: Time },
-    /// The destination is a directory, and what is staged is not.
+    /// The destination is a directory, but the staged entry is not.
     #[error("only a directory can take the place of a directory")]
     NotDirectory,
-    /// After [`ClientError::Unreachable`], it may have been published all the same.
+    /// A request failed. After [`ClientError::Unreachable`], the tree may have been published nevertheless.
     #[error(transparent)]
     Client(#[from] ClientError),
 }
@@ -86,7 +93,7 @@ struct Old {
 }
 
 impl Metadata {
-    /// Whether [`Client::publish`] has put this in the place of `old`, or was about to.
+    /// Returns whether [`Client::publish`] has replaced `old` with this inode, or was about to.
     #[doc(hidden)]
     pub fn replaces(&self, old: InodeId) -> bool {
         self.predecessor() == Some(old)
@@ -98,7 +105,7 @@ impl Metadata {
     }
 }
 
-/// A path, and `below` after it.
+/// Returns `path` as bytes, with `below` appended.
 fn bytes(path: &Path, below: &[u8]) -> Vec<u8> {
     let names = path.names.iter().flat_map(|name| [b"/", &name[..]].concat());
     names.chain(below.iter().copied()).collect()
@@ -106,14 +113,17 @@ fn bytes(path: &Path, below: &[u8]) -> Vec<u8> {
 
 /// # Publishing a tree
 impl Client {
-    /// Puts a finished directory or file in the place of another one, at one instant, and removes the old one. If nothing is at
-    /// `destination`, this is a move. The old one dies under the name of `staging` with `.replaced-by-publish` after it.
-    /// A file under the policy `versioning` dies under its own name, and stays a version.
+    /// Atomically replaces a directory or file with a finished one, and removes the old one. If nothing is at
+    /// `destination`, this is a move. The old entry is deleted under the name of `staging` with the suffix
+    /// `.replaced-by-publish`. A file under the policy `versioning` is deleted under its own name, and
+    /// remains a version.
     ///
-    /// What is set on a directory stays at its path: quota, policies, grants, snapshots, exports, access keys, keys and mounts. A policy
-    /// that the new directory has itself wins, and files stay stored as they were written. Nothing is published if the new tree exceeds a
-    /// quota, or if a setting would end that the caller may not end. The janitor moves what the caller cannot, so this may wait for it.
-    /// A directory in which the policy `object-lock` applies is not replaced, and one whose own `expire` is shorter than the destination's is not published.
+    /// A directory's settings stay at its path: quota, policies, grants, snapshots, exports, access keys,
+    /// keys and mounts. A policy set on the new directory itself takes precedence, and files stay stored as
+    /// they were written. Nothing is published if the new tree exceeds a quota, or if it would end a setting
+    /// that the caller may not end. The janitor transfers the settings that the caller cannot, so this call
+    /// may wait for the janitor. A directory in which the policy `object-lock` applies cannot be replaced,
+    /// and a directory whose own `expire` is shorter than the destination's cannot be published.
     pub async fn publish(
         &self,
         staging: impl AsRef<[u8]>,
@@ -197,12 +207,12 @@ impl Client {
         })
     }
 
-    /// `None`: nothing has the name.
+    /// Looks up a path, and returns `None` if it does not exist.
     async fn found(&self, path: &[u8]) -> Result<Option<Resolved>> {
         if_found(self.at(Time::ZERO).lookup(path).await)
     }
 
-    /// When an inode got the name that it was given just now.
+    /// Returns the instant at which `inode` got the name that it was just given.
     async fn named_at(&self, path: &[u8], inode: InodeId) -> Time {
         let about = self.now();
         let found = self.at(Time::ZERO).lookup(path).await.ok();
@@ -215,7 +225,8 @@ impl Client {
         self.set_attributes_inode(new, changes).await
     }
 
-    /// Exchanges the two, and leaves the settings at their paths. Returns those for which that is not possible.
+    /// Exchanges the two trees, leaving the settings at their paths. Returns the settings that could not be
+    /// kept.
     async fn take_place(
         &self,
         (destination, old): (&Path, &Resolved),
@@ -223,7 +234,7 @@ impl Client {
     ) -> Result<Vec<DroppedPolicy>> {
         let exchange =
             self.exchange_expected(bytes(staging, b""), bytes(destination, b""), (new.inode, old.inode));
-        // The exchange refuses a tree that is in the other one.
+        // The exchange fails if one tree is inside the other.
         let is_nested =
             staging.names.starts_with(&destination.names) || destination.names.starts_with(&staging.names);
         if is_nested || !old.inode.is_directory() {
@@ -236,10 +247,10 @@ impl Client {
         Ok(handover.dropped())
     }
 
-    /// Removes the old tree, which has the name of the new one now.
+    /// Removes the old tree, which is now at the staging path.
     async fn remove_old(&self, staging: &[u8], replaced: &[u8], old: InodeId) -> Result<()> {
         match self.rename(staging, replaced, Replace::Refuse).await {
-            // Another call was faster.
+            // A concurrent call has already renamed the old tree.
             Err(error) if error.is_not_found() => return Ok(()),
             renamed => renamed?,
         };
@@ -250,7 +261,7 @@ impl Client {
         self.remove_replaced(replaced).await
     }
 
-    /// Removes what has the name of old trees, if there is something.
+    /// Removes the replaced file or tree at `path`, if there is one.
     async fn remove_replaced(&self, path: &[u8]) -> Result<()> {
         let Err(error) = self.unlink(path).await else { return Ok(()) };
         match error.refusal() {
@@ -259,14 +270,14 @@ impl Client {
             _ => return Err(error),
         }
         let Some(top) = self.found(path).await? else { return Ok(()) };
-        // A full disk refuses the mark, and the removal is what makes room.
+        // Proceed even if the mark is rejected: a full disk rejects it, and the removal is what frees space.
         let began = match self.begin_removal(&top).await {
             Err(error) if error.refusal().is_none() => return Err(error),
             _ => self.now(),
         };
         tokio::time::sleep(PUBLISH_PAUSE).await;
         if self.found(path).await?.is_none_or(|found| found.inode != top.inode) {
-            // It was rescued, or another call has removed it.
+            // The tree was rescued, or another call has removed it.
             return or_gone(self.cancel_removal(top.inode, began).await);
         }
         let what = String::from_utf8_lossy(path).into_owned();
@@ -283,7 +294,7 @@ impl Client {
         Ok(())
     }
 
-    /// Removes all but the directories of a tree, and returns those by their depth.
+    /// Removes everything in a tree except the directories, and returns the directories grouped by depth.
     async fn remove_files(&self, top: &Resolved) -> Result<Vec<Vec<Old>>> {
         let mut levels: Vec<Vec<Old>> = Vec::new();
         let top = vec![Old { inode: top.inode, parent: top.directory, name: Bytes::new() }];
@@ -295,14 +306,14 @@ impl Client {
         Ok(levels)
     }
 
-    /// Removes the files of a directory. Returns it, and the directories in it.
+    /// Removes the files in a directory. Returns the directory and its subdirectories.
     fn enter_old(&self, old: Old) -> BoxFuture<'_, Result<(Old, Vec<Old>)>> {
         Box::pin(async move {
             let mut below = Vec::new();
             let entered = async {
                 let metadata = self.stat_inode(old.inode).await?;
                 if metadata.parent != Some(old.parent) {
-                    // It was removed, or moved out of the tree.
+                    // The directory was removed, or moved out of the tree.
                     return Ok(());
                 }
                 let directory = self.names_in(old.inode, "")?;
@@ -327,7 +338,8 @@ impl Client {
 }
 
 impl<'a> Internal<'a> {
-    /// Removes a file or a tree as `publish` removes the old one. It uses no paths, so no link leads it elsewhere.
+    /// Removes a file or a tree in the same way as `publish` removes the old tree. It resolves no paths, so a
+    /// symbolic link cannot redirect it.
     pub fn remove_tree(self, parent: &'a Directory, name: &'a [u8]) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let top = parent.lookup(name).await?;
@@ -340,7 +352,7 @@ impl<'a> Internal<'a> {
     }
 }
 
-/// Refuses what must not be exchanged.
+/// Fails if `new` and `old` must not be exchanged.
 fn check(new: &Resolved, old: &Resolved) -> Result<(), PublishError> {
     if old.metadata.replaces(new.inode) && old.created_at == new.created_at {
         return Err(PublishError::Interrupted { at: old.created_at });
@@ -351,7 +363,8 @@ fn check(new: &Resolved, old: &Resolved) -> Result<(), PublishError> {
     Ok(())
 }
 
-/// Whether `old` is a file that must die under its own name, so that it stays a version of that key.
+/// Returns whether `old` is a file that must be replaced under its own name, so that it remains a version of
+/// that key.
 fn becomes_version(old: &Resolved, new: &Resolved) -> bool {
     old.inode.is_file() && !new.inode.is_directory() && Versioned::of(&old.policies).is_some()
 }
@@ -360,14 +373,15 @@ fn has_versioning(old: &Resolved) -> bool {
     old.inode.is_directory() && Versioned::of(&old.policies).is_some()
 }
 
-/// The path of the old tree while it is removed. Of a very long name only the end is used, so this is never `staging` itself.
+/// Returns the path that the old tree has while it is being removed. A very long name is truncated at the
+/// front, so that the result never equals `staging`.
 fn replaced_path(staging: &Path) -> Option<Vec<u8>> {
     let (parent, name) = staging.clone().split()?;
     let end = &name[name.len().saturating_sub(NAME_BYTES_MAX - REPLACED.len())..];
     Some(bytes(&parent, &[b"/", end, REPLACED].concat()))
 }
 
-/// A name that another program has removed first is as good as removed.
+/// Treats a name that another program has already removed as successfully removed.
 fn or_gone<T>(removed: Result<T>) -> Result<()> {
     if_found(removed).map(drop)
 }

@@ -9,28 +9,34 @@ use eggs_wire::Trust;
 
 pub use pb::{NewAttributes, Policies, PolicyKind, Span};
 
-/// The settings of a client. [`ClientBuilder`](crate::ClientBuilder) sets them, and has those that are added later.
+/// The settings of a client. [`ClientBuilder`](crate::ClientBuilder) sets them, and also offers settings that
+/// were added later.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// Addresses of shuckle, `host:port`. One that answers is enough, since it names the others.
+    /// Addresses of shuckle (the registry), as `host:port`. One reachable address is enough, because it
+    /// reports the others.
     pub shuckle: Vec<String>,
-    /// How long an operation is tried before the cluster counts as unreachable.
+    /// How long an operation is retried before the cluster counts as unreachable.
     pub timeout: Duration,
-    /// If a metadata replica is silent for this long, the others are asked too. The delay grows while replies are slow.
+    /// How long to wait for a metadata replica before the other replicas are asked too. The delay grows while
+    /// replies are slow.
     pub another_after: Duration,
-    /// The cluster secret. In an open cluster, calls that change the cluster itself need it. A closed cluster accepts clients with this
-    /// secret, and those with a [`Login`](crate::Login). With either, connections to other hosts are encrypted.
+    /// The cluster secret. In an open cluster, calls that change the cluster itself need it. A closed cluster
+    /// accepts clients that have this secret or a [`Login`](crate::Login). With either, connections to other
+    /// hosts are encrypted.
     pub secret: Option<ClusterSecret>,
     /// How long a block service may take to answer before it counts as failed.
     pub block_timeout: Duration,
     /// Whether slow reads are hedged. If a fetch takes longer than usual for its block service or for the
-    /// others, other blocks are fetched too, and services that were late are not asked first for a while.
-    /// Without this, a read works around failures only.
+    /// other services, other blocks are fetched too, and the slow services are deprioritized for a while.
+    /// Without hedging, a read only works around failures.
     pub hedge: bool,
-    /// A fetch that makes no progress in this time is late, even if its block service is usually slower.
+    /// Time without progress after which a fetch counts as slow, even if its block service is usually slower
+    /// than that.
     pub hedge_after_max: Duration,
-    /// Bytes that a sequential read fetches ahead. Unless this is less than the default, a reader that waits gets more on a cluster with
-    /// several hosts or hard disks, from the same memory as a [`FileWriter`](crate::FileWriter).
+    /// Number of bytes that a sequential read fetches ahead. On a cluster with several hosts or hard disks, a
+    /// reader that has to wait gets a larger window unless this is below the default. The extra memory comes
+    /// from the pool that a [`FileWriter`](crate::FileWriter) uses.
     pub read_ahead: u64,
 }
 
@@ -54,13 +60,13 @@ impl Default for Options {
 }
 
 impl Options {
-    /// The defaults, with one address of shuckle.
+    /// Returns the default options with one shuckle address.
     pub fn new(shuckle: impl Into<String>) -> Options {
         Options { shuckle: vec![shuckle.into()], ..Options::default() }
     }
 }
 
-/// The secret that only those who run the cluster have. It does not appear in logs, errors or debug output.
+/// The secret that only the cluster's operators have. It does not appear in logs, errors or debug output.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ClusterSecret {
     bytes: Bytes,
@@ -74,22 +80,25 @@ impl ClusterSecret {
         ClusterSecret { bytes: secret.into(), is_closed: false, is_upgraded: false, owner: None }
     }
 
-    /// Sets whether the cluster is known to be closed, which the file of the secret records (`docs/internals/formats.md`). For a closed cluster,
-    /// the client encrypts from its first request on, instead of waiting until the cluster reports that it is closed.
+    /// Sets whether the cluster is known to be closed, as recorded in the secret file
+    /// (`docs/internals/formats.md`). For a closed cluster, the client encrypts from its first request on,
+    /// instead of waiting until the cluster reports that it is closed.
     #[must_use]
     pub fn closed(self, is_closed: bool) -> ClusterSecret {
         ClusterSecret { is_closed, ..self }
     }
 
-    /// Sets whether the cluster is known to have no store of 0.1.0, which a file beside the secret records (`docs/internals/formats.md`). The
-    /// client then sends the secret only to ports that prove that they belong to the cluster, from its first request on.
+    /// Sets whether the cluster is known to have no store running 0.1.0, as recorded in a file next to the
+    /// secret (`docs/internals/formats.md`). If so, the client sends the secret only to ports that prove that
+    /// they belong to the cluster, from its first request on.
     #[must_use]
     pub fn upgraded(self, is_upgraded: bool) -> ClusterSecret {
         ClusterSecret { is_upgraded, ..self }
     }
 
-    /// Sets the id of the user who owns the file of the secret. A service of 0.1.0 on this host cannot prove that it belongs to the
-    /// cluster, so the client uses it only if that user, root or the user of this process runs it.
+    /// Sets the id of the user who owns the secret file. A 0.1.0 service on this host cannot prove that it
+    /// belongs to the cluster, so the client uses it only if it runs as that user, as root, or as the user of
+    /// this process.
     #[must_use]
     pub fn owned_by(self, owner: Option<u32>) -> ClusterSecret {
         ClusterSecret { owner, ..self }
@@ -99,7 +108,7 @@ impl ClusterSecret {
         self.bytes.clone()
     }
 
-    /// `None` if the secret does not have 32 bytes.
+    /// Derives the trust settings from the secret. Returns `None` if the secret is not 32 bytes long.
     pub(crate) fn trust(&self) -> Option<Trust> {
         let trust = Trust::of_secret(<&[u8; 32]>::try_from(&self.bytes[..]).ok()?).owned_by(self.owner);
         if self.is_upgraded {
@@ -118,30 +127,33 @@ impl std::fmt::Debug for ClusterSecret {
     }
 }
 
-/// The extended attribute by which [`Metadata`] has the number of names. It is not stored.
+/// The synthetic extended attribute in which [`Metadata`] carries the number of hard links. It is not stored.
 const LINKS: &[u8] = b"eggs.links";
-/// As [`LINKS`], for [`Metadata::hole_bytes`].
+/// The synthetic extended attribute that carries [`Metadata::hole_bytes`]. Like [`LINKS`], it is not stored.
 const HOLES: &[u8] = b"eggs.holes";
 
 /// Attributes of an inode.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Metadata {
     pub inode: InodeId,
-    /// Pipes, sockets and devices are files here: see [`Metadata::special_file`].
+    /// The type of the inode. Pipes, sockets and devices count as files: see [`Metadata::special_file`].
     pub kind: InodeType,
-    /// Bytes of a file; of a symbolic link, the length of its target; 0 for a directory.
+    /// The size of a file in bytes, the length of a symbolic link's target, or 0 for a directory.
     pub size: u64,
     pub created_at: Time,
-    /// The modification time, as users have set it. It may be before 1970: [`crate::system_time`] converts it. Unset if it is
-    /// unknown, as for directories in the past.
+    /// The modification time, which users can set. It may be before 1970; [`crate::system_time`] converts it.
+    /// Unset if it is unknown, as for directories at a past instant.
     pub mtime: Time,
-    /// As `mtime`.
+    /// The access time, in the same format as `mtime`.
     pub atime: Time,
-    /// When contents, attributes or name changed last. Unset if it is unknown, as for inodes that an earlier version made.
+    /// When the contents, attributes or name last changed. Unset if it is unknown, as for inodes that an
+    /// earlier version created.
     pub changed_at: Time,
-    /// When the first version of a file was made, or the time that its writer set. Has the form of `mtime`. Unset for directories.
+    /// The birth time: when the first version of a file was created, or the time that its writer set. It has
+    /// the same format as `mtime`, and is unset for directories.
     pub born_at: Time,
-    /// A number that all versions of a file share when programs replace it on saving. The inode's own id if no other was set.
+    /// A number that all versions of a file share when programs replace the file on saving. Defaults to the
+    /// inode's own id.
     pub identity: u64,
     /// Permission bits.
     pub mode: u32,
@@ -149,31 +161,35 @@ pub struct Metadata {
     pub gid: u32,
     /// CRC-32 (ISO-HDLC) of the whole contents of a file.
     pub crc: Option<u32>,
-    /// For directories: the directory that owns it. Null if it was removed; the root owns itself. See also [`Metadata::anchor`].
+    /// The parent that owns a directory, or null if the directory was removed. The root is its own parent.
+    /// For files, see [`Metadata::anchor`].
     pub parent: Option<InodeId>,
     pub xattrs: Vec<(Bytes, Bytes)>,
-    /// For directories: the policies that are set on it, without the inherited ones
-    /// ([`crate::Client::policies`]).
+    /// The policies that are set on a directory, without the inherited ones ([`crate::Client::policies`]).
+    /// `None` for other inodes.
     pub policies: Option<Policies>,
-    /// The number of a device; 0 for everything else.
+    /// The device number of a device file, or 0 for everything else.
     pub device: Device,
-    /// For an instant in the past: whether mode, owner, times and extended attributes may be those of a later instant. The cluster
-    /// keeps those of snapshots, those of the last hour, and the latest changes of each inode.
+    /// Whether the mode, owner, times and extended attributes may come from a later instant than the past
+    /// instant that was requested. The cluster keeps these attributes for snapshots, for the last hour, and
+    /// for the latest changes of each inode.
     pub is_later: bool,
 }
 
 impl Metadata {
-    /// Checks that the answer is about `inode`. An answer about another inode is an error. A link gives way to its version.
+    /// Converts the attributes in a reply, and fails if they are not about `inode`. A hard link is replaced
+    /// by the version that it points to.
     pub(crate) fn from_wire(inode: InodeId, wire: pb::Attributes) -> Result<Metadata, crate::ClientError> {
         let kind = inode.kind().filter(|_| InodeId(wire.inode) == inode);
         let kind = kind.ok_or_else(|| crate::ClientError::other_reply("attributes"))?;
         let directory = kind == InodeType::Directory;
         let inode = wire.linked.map_or(inode, |linked| InodeId(linked.version));
         let mut xattrs: Vec<_> = wire.xattrs.into_iter().map(|xattr| (xattr.name, xattr.value)).collect();
-        // A program may have copied it from another file.
+        // Drop stored attributes that have synthetic names. A program may have copied them from another file.
         xattrs.retain(|(name, _)| name != HOLES && !name.starts_with(HIDDEN));
         let hidden = xattr_alias::settle(&mut xattrs, (!directory).then_some(Time(wire.mtime)));
-        // tar sets the notes of a file while it is empty, so the mount that writes it next needs them.
+        // tar sets a file's extended attributes while the file is still empty, so the mount that writes it
+        // next needs the hidden ones.
         if !hidden.is_empty() && !directory && wire.size == 0 {
             xattrs.extend(hidden.into_iter().map(|(name, value)| ([HIDDEN, &name].concat().into(), value)));
             xattrs.sort();
@@ -210,18 +226,20 @@ impl Metadata {
         })
     }
 
-    /// For a file that has or had hard links: an id that all its names and versions share.
+    /// Returns the id that all names and versions of a file share, if the file has or had hard links.
     pub fn anchor(&self) -> Option<InodeId> {
         self.parent.filter(|parent| parent.is_anchor())
     }
 
-    /// How many names a file with hard links has; 1 for everything else. For an instant in the past, names that were made or deleted at
-    /// other times count too. `xattrs` has this number as `eggs.links`.
+    /// Returns the number of names of a file with hard links, or 1 for everything else. For a past instant,
+    /// names that were created or deleted at other times count too. `xattrs` includes this number as
+    /// `eggs.links`.
     pub fn links(&self) -> u32 {
         self.anchor().and_then(|_| self.number(LINKS)).unwrap_or(1)
     }
 
-    /// How much of a file is holes; 0 if 0.3.0 or an earlier version stored it. `xattrs` has other numbers than 0 as `eggs.holes`.
+    /// Returns the number of bytes of a file that are holes, or 0 if 0.3.0 or an earlier version stored the
+    /// file. `xattrs` includes a non-zero value as `eggs.holes`.
     pub fn hole_bytes(&self) -> u64 {
         self.number(HOLES).unwrap_or(0).min(self.size)
     }
@@ -231,7 +249,7 @@ impl Metadata {
         std::str::from_utf8(value).ok()?.parse().ok()
     }
 
-    /// The extended attributes that are stored.
+    /// Returns the stored extended attributes, without the synthetic ones.
     pub fn stored_xattrs(&self) -> Vec<(Bytes, Bytes)> {
         let is_added = |name: &Bytes| name == LINKS || name == HOLES || name.starts_with(HIDDEN);
         self.xattrs.iter().filter(|(name, _)| !is_added(name)).cloned().collect()
@@ -241,12 +259,13 @@ impl Metadata {
         self.kind == InodeType::Directory
     }
 
-    /// Whether it is a regular file.
+    /// Returns whether the inode is a regular file.
     pub fn is_file(&self) -> bool {
         self.inode.is_file()
     }
 
-    /// Which pipe, socket or device it is. These have no contents, and cannot be opened here.
+    /// Returns the kind of special file, if the inode is a pipe, socket or device. Special files have no
+    /// contents, and cannot be opened with this library.
     pub fn special_file(&self) -> Option<SpecialFile> {
         self.inode.special_file()
     }
@@ -256,27 +275,29 @@ impl Metadata {
     }
 }
 
-/// What to list, and how. Further options are methods of [`Listing`](crate::Listing).
+/// Options for listing a directory. Further options are methods of [`Listing`](crate::Listing).
 #[derive(Debug, Clone, Default)]
 pub struct ListOptions {
-    /// For the living map: list it as of this instant; unset is now.
+    /// The instant at which to list the living map. An unset time means the present.
     pub at: Time,
     /// Whether to list the dead map instead of the living one.
     pub dead: bool,
-    /// For the dead map: only what died in [since, until); unset is unbounded.
+    /// Limits a listing of the dead map to entries that died in `[since, until)`. An unset time means no
+    /// bound.
     pub since: Time,
     pub until: Time,
-    /// Only names that start with this.
+    /// Lists only names that start with this prefix.
     pub prefix: Bytes,
-    /// Only names after this one.
+    /// Lists only names that sort after this name.
     pub after: Bytes,
-    /// Whether to fill in [`Entry::metadata`]. Directories cost a request each; these are made in parallel.
+    /// Whether to fill in [`Entry::metadata`]. Each subdirectory costs one request, and these requests run in
+    /// parallel.
     pub attributes: bool,
-    /// Entries in a page; 0 is the default.
+    /// Number of entries per page, or 0 for the default.
     pub page: u32,
 }
 
-/// One death of one name.
+/// A dead directory entry: one occasion on which a name was deleted, replaced or moved away.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Death {
     pub directory: InodeId,
@@ -284,7 +305,7 @@ pub struct Death {
     pub target: InodeId,
     pub created_at: Time,
     pub died_at: Time,
-    /// Whether what died is still dead. If not, it was moved away, or undeleted since.
+    /// Whether the entry still owns its inode. If not, the inode was moved away, or has been undeleted since.
     pub owned: bool,
 }
 
@@ -294,33 +315,33 @@ pub struct Entry {
     pub name: Bytes,
     pub target: InodeId,
     pub created_at: Time,
-    /// Set in the dead map only.
+    /// When the entry died. Set only for entries of the dead map.
     pub died_at: Option<Time>,
-    /// In the dead map: false if the inode lives on elsewhere.
+    /// Whether a dead entry still owns its inode. False if the inode lives on under another name.
     pub owned: bool,
-    /// Set if it was asked for; `None` if the inode is gone.
+    /// The attributes, if they were requested and the inode still exists.
     pub metadata: Option<Metadata>,
 }
 
 impl Entry {
-    /// The name as text. Bytes that are not UTF-8 are replaced.
+    /// Returns the name as text, with invalid UTF-8 replaced.
     pub fn name_lossy(&self) -> std::borrow::Cow<'_, str> {
         String::from_utf8_lossy(&self.name)
     }
 
-    /// As [`Metadata::kind`].
+    /// Returns the type of the target, as in [`Metadata::kind`].
     pub fn kind(&self) -> InodeType {
         self.target.kind().unwrap_or(InodeType::File)
     }
 }
 
-/// What to do if a new name exists already.
+/// The behavior when a new name already exists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Replace {
-    /// Refuse with "file exists".
+    /// Fail with "file exists".
     #[default]
     Refuse,
-    /// Move an existing file or symbolic link to the dead map. A directory is refused.
+    /// Move an existing file or symbolic link to the dead map. Fail if the existing entry is a directory.
     File,
 }
 
@@ -333,25 +354,26 @@ impl Replace {
     }
 }
 
-/// What a new file or directory can get beside [`NewAttributes`]. Directories have neither `born_at` nor `identity`.
+/// Attributes that a new file or directory can get in addition to [`NewAttributes`]. Directories have neither
+/// `born_at` nor `identity`.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct MoreAttributes {
-    /// The access time, as [`crate::file_time`] makes it. `None`: now.
+    /// The access time, as returned by [`crate::file_time`]. Defaults to the current time.
     pub atime: Option<Time>,
-    /// The birth time, in the same form. `None`: when the first version was made.
+    /// The birth time, in the same format as `atime`. Defaults to the creation time of the first version.
     pub born_at: Option<Time>,
-    /// Names and values, in any order.
+    /// Extended attributes as pairs of name and value, in any order.
     pub xattrs: Vec<(Bytes, Bytes)>,
-    /// The [`Metadata::identity`] of the file of which this is a new version. 0: the identity of the file that it replaces, or its own
-    /// inode id.
+    /// The [`Metadata::identity`] of the file of which this is a new version. If 0, the file gets the
+    /// identity of the file that it replaces, or else its own inode id.
     pub identity: u64,
 }
 
 /// Some options of a new file, as one value. [`NewEntry`](crate::NewEntry) has all of them.
 #[derive(Debug, Clone, Default)]
 pub struct CreateOptions {
-    /// If unset: mode 0644 (directories 0755, symbolic links 0777), uid and gid 0, and as mtime the time of
-    /// publishing.
+    /// The attributes of the new file. The defaults are mode 0644 (0755 for directories, 0777 for symbolic
+    /// links), uid and gid 0, and the time of publishing as mtime.
     pub attributes: Option<NewAttributes>,
     pub replace: Replace,
     /// The expected size in bytes, if it is known. It only saves memory.
@@ -367,14 +389,14 @@ pub struct SmallFile {
     pub replace: Replace,
 }
 
-/// A file that now has its name.
+/// A file that has been published under its name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Published {
     pub inode: InodeId,
     pub size: u64,
     pub crc: u32,
     pub created_at: Time,
-    /// What had the name before.
+    /// The inode that had the name before, if any.
     pub replaced: Option<InodeId>,
 }
 
@@ -382,45 +404,48 @@ pub struct Published {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Made {
     pub inode: InodeId,
-    /// When it was made. Times that were not given have this value, too. `None` if unknown, as for directories that the coordinator makes.
+    /// When the inode was created. Timestamps that were not specified have this value too. `None` if unknown,
+    /// as for directories that the coordinator creates.
     pub at: Option<Time>,
 }
 
-/// What a move has changed.
+/// The result of a move.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Moved {
-    /// What had the new name before.
+    /// The inode that had the new name before, if any.
     pub replaced: Option<InodeId>,
-    /// When the directories changed. `None` if unknown, as for moves that the coordinator makes.
+    /// When the directories changed. `None` if unknown, as for moves that the coordinator performs.
     pub at: Option<Time>,
 }
 
-/// Changes of attributes. What is `None` stays as it is.
+/// Changes to attributes. Fields that are `None` stay unchanged.
 #[derive(Debug, Clone, Default)]
 pub struct AttributeChanges {
     pub mode: Option<u32>,
     pub uid: Option<u32>,
     pub gid: Option<u32>,
-    /// As [`crate::file_time`] makes it.
+    /// The new modification time, as returned by [`crate::file_time`].
     pub mtime: Option<Time>,
     pub atime: Option<Time>,
     pub set_xattrs: Vec<(Bytes, Bytes)>,
     pub remove_xattrs: Vec<Bytes>,
 }
 
-/// How much of the past of a directory is kept. What is `None` stays as it is.
+/// A retention policy: how much of a directory's history is kept. Fields that are `None` stay unchanged.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct KeptPast {
-    /// How far back every instant can be read. [`Duration::MAX`]: without limit.
+    /// How far back every instant can be read. [`Duration::MAX`] means no limit.
     pub time: Option<Duration>,
-    /// The most old versions that are kept of one name. [`u32::MAX`]: all.
+    /// Maximum number of old versions that are kept for one name. [`u32::MAX`] keeps all versions.
     pub versions: Option<u32>,
-    /// For how many days the janitor makes and keeps a daily snapshot. `weekly` is the same for weeks.
+    /// Number of days for which the janitor creates and keeps daily snapshots. `weekly` is the number of
+    /// weeks for weekly snapshots.
     pub daily: Option<u32>,
     pub weekly: Option<u32>,
 }
 
-/// What a process needs to continue an unfinished file. Its holder can write the file, name it and give it up.
+/// A handle with which a process can continue an unfinished file. Its holder can write, publish or abandon
+/// the file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Unfinished {
     pub file: InodeId,
@@ -432,19 +457,20 @@ pub struct Unfinished {
 pub struct DirectoryPolicies {
     /// The policies that are set on the directory.
     pub own: Policies,
-    /// The policies that apply there: its own, inherited ones, and defaults. Every field is present.
+    /// The policies that apply in the directory: its own, inherited ones, and defaults. Every field is
+    /// present.
     pub effective: Policies,
 }
 
-/// Where a path leads.
+/// The result of resolving a path.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Resolved {
     pub inode: InodeId,
-    /// The directory in which it was found; null for the root.
+    /// The directory in which the entry was found, or null for the root.
     pub directory: InodeId,
     pub created_at: Time,
     pub metadata: Metadata,
-    /// The policies that apply in that directory, or in the inode itself if it is a directory.
+    /// The policies that apply in `directory`, or in the inode itself if it is a directory.
     pub policies: Policies,
 }
 
@@ -456,18 +482,19 @@ pub struct User {
     pub added_at: Time,
 }
 
-/// What the cluster lets a user do. Each role may also do what those before it may.
+/// A user's role in the cluster. Each role includes the rights of the roles listed before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum UserRole {
     Reader,
     Writer,
     Admin,
-    /// Any other [`ClusterRole`](crate::ClusterRole). [`Client::add_user`](crate::Client::add_user) refuses it.
+    /// Any other [`ClusterRole`](crate::ClusterRole). [`Client::add_user`](crate::Client::add_user) rejects
+    /// it.
     Unknown,
 }
 
 impl UserRole {
-    /// The role as people type it, in lower case.
+    /// Returns the role's name as users type it, in lower case.
     pub fn name(self) -> &'static str {
         match self {
             UserRole::Reader => "reader",
@@ -496,7 +523,7 @@ impl UserRole {
     }
 }
 
-/// What [`crate::Client::fsck`] found.
+/// The result of [`crate::Client::fsck`].
 #[derive(Debug, Clone, Default)]
 pub struct FsckReport {
     pub findings: Vec<FsckFinding>,
@@ -504,12 +531,12 @@ pub struct FsckReport {
     pub rows: u64,
     pub directories: u64,
     pub files: u64,
-    /// Directories to which names lead from the root.
+    /// Number of directories that are reachable from the root.
     pub directories_reached: u64,
-    /// Living entries of these directories.
+    /// Number of living entries in the reachable directories.
     pub entries: u64,
-    /// Directories that have an owner but no edge that leads to them, or that are below themselves. Of a lost
-    /// tree, only the top counts.
+    /// Number of directories that have an owner but no edge (directory entry) pointing to them, or that are
+    /// their own ancestors. Only the top directory of a lost tree counts.
     pub orphans: u64,
 }
 
@@ -518,12 +545,12 @@ pub struct FsckFinding {
     /// The invariant that is broken ("SH-3"), or what is wrong with the tree ("orphan", "loop", "two names",
     /// "wrong owner", "not listed", "stuck lock"), or "recovered" if shards still wait for an admin's fsck.
     pub invariant: String,
-    /// Where it is broken: "shard 7", "/a/b".
+    /// The location of the problem, such as "shard 7" or "/a/b".
     pub place: String,
     pub message: String,
 }
 
-/// How far [`crate::Client::fsck`] has come.
+/// The progress of [`crate::Client::fsck`].
 #[derive(Debug, Clone, Copy)]
 pub struct FsckProgress {
     pub shards_checked: u32,

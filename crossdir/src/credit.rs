@@ -1,4 +1,5 @@
-//! Takes credit for what a transaction brings under quotas, before it begins. [`eggs_crossdir_core::quota`] says what that is.
+//! Takes credit for what a transaction brings under quotas, before it begins. [`eggs_crossdir_core::quota`]
+//! says what that is.
 
 use eggs_crossdir_core::quota::{self, Arrival, Entry};
 use eggs_daemon::registry::Registry;
@@ -7,7 +8,8 @@ use eggs_proto::pb::crossdir_request::Op;
 use eggs_proto::{CrossdirError, InodeId, ServiceError, Time, pb};
 use eggs_replica::{Quotas, WriteIds};
 
-/// Times that the registry is asked for one entry while it counts. Then the answer is `Busy`, and the client asks again.
+/// Times that the registry is asked for one entry while it counts. Then the answer is `Busy`, and the client
+/// asks again.
 const ASKS_MAX: usize = 8;
 
 /// The questions of one request.

@@ -1,9 +1,9 @@
-//! The task that owns the driver. It makes one when this store becomes the leader of the coordinator, passes events to
-//! it in order, performs its outputs, and drops it when this store no longer leads.
+//! The task that owns the driver. It makes one when this store becomes the leader of the coordinator, passes
+//! events to it in order, performs its outputs, and drops it when this store no longer leads.
 //!
-//! A driver knows nothing that is not also in the rows and the shards. So it can be dropped at any point, and another
-//! one can be made here or elsewhere, in any number of terms. Waiting callers then get no answer. They ask the next
-//! leader, which finds their call by session and sequence.
+//! A driver knows nothing that is not also in the rows and the shards. So it can be dropped at any point, and
+//! another one can be made here or elsewhere, in any number of terms. Waiting callers then get no answer.
+//! They ask the next leader, which finds their call by session and sequence.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -30,12 +30,13 @@ const RECOVER_MAX: Duration = Duration::from_secs(10);
 const RECOVER_PAUSE: Duration = Duration::from_millis(100);
 /// While there is something to drive, the task wakes at least this often …
 const WAKE_INTERVAL: Duration = Duration::from_secs(1);
-/// … and if it notices that it slept for longer than this, the process was stopped or the machine was suspended.
-/// Another store may have led meanwhile, so it continues only with a new driver, which a quorum must confirm.
+/// … and if it notices that it slept for longer than this, the process was stopped or the machine was
+/// suspended. Another store may have led meanwhile, so it continues only with a new driver, which a quorum
+/// must confirm.
 const HELD_MAX: Duration = Duration::from_secs(4);
 
-/// Where the answer for a waiting caller goes. `None` if the driver does not know the transaction, or not any more. If
-/// the sender is dropped, this store does not lead any more.
+/// Where the answer for a waiting caller goes. `None` if the driver does not know the transaction, or not any
+/// more. If the sender is dropped, this store does not lead any more.
 pub(crate) type Caller = oneshot::Sender<Option<Answer>>;
 
 /// The messages to the task.
@@ -61,8 +62,8 @@ pub(crate) struct Driving {
 /// The group of the coordinator.
 pub(crate) const GROUP: GroupId = GroupId::CROSSDIR;
 
-/// The channel has no bound of its own. The driver limits effects and waits by admission, and answers by its requests
-/// in flight.
+/// The channel has no bound of its own. The driver limits effects and waits by admission, and answers by its
+/// requests in flight.
 pub(crate) fn channel() -> (Driving, mpsc::UnboundedReceiver<Event>) {
     let (events, receiver) = mpsc::unbounded_channel();
     (Driving { events, unfinished: Arc::default() }, receiver)
@@ -186,10 +187,10 @@ impl Task {
         self.driving.unfinished.store(0, Ordering::Relaxed);
     }
 
-    /// Makes a driver from the rows that a quorum confirms, once no decisions of earlier drivers can be recorded any
-    /// more. Commands that are applied between that and now arrive as effects. Effects that the rows contain already do
-    /// no harm (the driver's first rule). If a later role says that this store does not lead, the driver is dropped
-    /// again.
+    /// Makes a driver from the rows that a quorum confirms, once no decisions of earlier drivers can be
+    /// recorded any more. Commands that are applied between that and now arrive as effects. Effects that the
+    /// rows contain already do no harm (the driver's first rule). If a later role says that this store does
+    /// not lead, the driver is dropped again.
     async fn recover(&mut self) -> Result<(), String> {
         let now = self.stopwatch.now();
         let consensus = self.consensus.clone();
@@ -209,7 +210,8 @@ impl Task {
             )) => {
                 return Err(error.to_string());
             }
-            // The quorum did not confirm, or there was another driver since. The next role or the next attempt decides.
+            // The quorum did not confirm, or there was another driver since. The next role or the next
+            // attempt decides.
             Ok(Err(ConsensusError::NotLeader { .. } | ConsensusError::Busy | ConsensusError::Overloaded))
             | Err(_) => None,
         };

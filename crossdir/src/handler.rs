@@ -116,8 +116,8 @@ impl Handler {
             }
             Op::ReadLog(op) => self.shell.read_log(GROUP, op).await.map(Answer::ReadLog),
             Op::ResolveMove(op) => {
-                // This store leads at some moment after the request, so no other store has made an earlier decision
-                // that this driver does not know.
+                // This store leads at some moment after the request, so no other store has made an earlier
+                // decision that this driver does not know.
                 self.shell.agreed(GROUP, self.shell.consensus.read(vec![GROUP], |_, _| ())).await?;
                 self.wait(Awaited::Move(TransactionId(op.transaction)), session, sequence).await
             }
@@ -127,7 +127,8 @@ impl Handler {
                     let message = eggs_proto::backups::READ_ONLY.to_owned();
                     return Err(pb::Error { message, ..CrossdirError::Unauthorized.bare() });
                 }
-                // Clients ask the followers while the leader is slow. The checks below would load the shards for nothing.
+                // Clients ask the followers while the leader is slow. The checks below would load the shards
+                // for nothing.
                 if self.shell.consensus.followed(GROUP).is_some() {
                     return Err(self.shell.not_leader(GROUP).await);
                 }
@@ -149,7 +150,8 @@ impl Handler {
         }
     }
 
-    /// Refuses a user with grants to purge what is still needed (GC-13), and an admin of the cluster what a locked snapshot has (BK-7).
+    /// Refuses a user with grants to purge what is still needed (GC-13), and an admin of the cluster what a
+    /// locked snapshot has (BK-7).
     async fn check_purge(&self, op: &mut Op, caller: &Caller, level: u32) -> Result<(), pb::Error> {
         let is_limited = areas::check_role(op, caller, &[]).is_err();
         let Op::PurgeInode(op) = op else { return Ok(()) };
@@ -227,8 +229,8 @@ impl Handler {
         room: Room,
         (by, areas): (Arc<str>, Result<Vec<u64>, pb::Error>),
     ) -> Result<Answer, pb::Error> {
-        // No queue can be longer than the number of unfinished transactions, so asking is necessary only if that is
-        // high.
+        // No queue can be longer than the number of unfinished transactions, so asking is necessary only if
+        // that is high.
         if self.driving.unfinished.load(Ordering::Relaxed) >= QUEUE_MAX {
             let begin = Box::new(pb::BeginTransaction { op: intent(&op), ..pb::BeginTransaction::default() });
             self.ask(|answer| Event::Admit(begin, answer)).await??;
@@ -325,9 +327,11 @@ impl Handler {
     }
 }
 
-/// The refusal of a new request, or nothing for a repeated one, whose directories may have changed since it was accepted.
+/// The refusal of a new request, or nothing for a repeated one, whose directories may have changed since it
+/// was accepted.
 ///
-/// Neither is logged. The session of a repeated request can expire before its command is applied, and that would then run as a new one.
+/// Neither is logged. The session of a repeated request can expire before its command is applied, and that
+/// would then run as a new one.
 fn unless_repeated(view: &dyn Table, session: SessionId, sequence: u64, error: &pb::Error) -> Bytes {
     match eggs_crossdir_core::answer(view, session, sequence) {
         Ok(Known::Unknown) => Bytes::from(error.encode_to_vec()),

@@ -1,5 +1,6 @@
-//! Shards and coordinators of three hosts in one process, under a fake registry that only founds groups. The leader
-//! answers, and the other hosts name it. One host can stop without harm. If two are away, the third names them.
+//! Shards and coordinators of three hosts in one process, under a fake registry that only founds groups. The
+//! leader answers, and the other hosts name it. One host can stop without harm. If two are away, the third
+//! names them.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -29,7 +30,8 @@ const PATIENCE: Duration = Duration::from_secs(40);
 /// The shard of the root, and others for directories.
 const SHARDS: u16 = 4;
 
-/// Keeps the reports of stores, and founds the groups of a kind once there are as many stores of it as replicas.
+/// Keeps the reports of stores, and founds the groups of a kind once there are as many stores of it as
+/// replicas.
 #[derive(Clone)]
 struct FakeRegistry {
     replicas: Arc<AtomicU32>,
@@ -295,8 +297,8 @@ async fn three_hosts_answer_as_one_and_one_may_go() {
         hosts.push(Host::start(folder.path(), name, eggs_testkit::reserve_port(), &shuckle).await);
     }
     let (leader, _) = somebody(&hosts, || put("one"), 1).await;
-    // The other hosts name the leader. A repeated write gets its first answer from the leader, and only the leader
-    // lists.
+    // The other hosts name the leader. A repeated write gets its first answer from the leader, and only the
+    // leader lists.
     for host in hosts.iter().filter(|host| host.address != leader) {
         let error = ask_shard(&host.address, put("two"), 2).await.unwrap_err();
         assert_eq!((error.code, &error.leader), (ShardError::NotLeader.code(), &leader), "{error:?}");
@@ -383,8 +385,8 @@ async fn three_hosts_answer_as_one_and_one_may_go() {
     hosts.remove(0).stop().await;
 }
 
-/// RE-1: a daemon that has lost its log does not start if no other host has its data. If others have it, the daemon
-/// starts as a new, empty store.
+/// RE-1: a daemon that has lost its log does not start if no other host has its data. If others have it, the
+/// daemon starts as a new, empty store.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lost_log_is_put_aside_only_where_others_have_it() {
     let folder = tempfile::tempdir().unwrap();

@@ -1,7 +1,8 @@
 //! The walk through a tree whose files come of age, for tiering and for expiry.
 //!
-//! The first walk lists the whole tree. Later ones list only the directories that have changed, and those in which a file has come of age.
-//! Nothing of that is stored: every step can be repeated, and a walk that begins again only looks at what is done.
+//! The first walk lists the whole tree. Later ones list only the directories that have changed, and those in
+//! which a file has come of age. Nothing of that is stored: every step can be repeated, and a walk that
+//! begins again only looks at what is done.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -202,7 +203,8 @@ impl Look {
         Ok((look, Agenda::default()))
     }
 
-    /// `unfinished` are the files that need another look for a reason other than their age. `interval` sets the rate of thorough looks.
+    /// `unfinished` are the files that need another look for a reason other than their age. `interval` sets
+    /// the rate of thorough looks.
     pub fn end(self, agenda: Agenda, unfinished: BTreeSet<InodeId>, interval: Duration) -> Found {
         let Look { began, glance, only, listed, below } = self;
         let thorough_at = glance.as_ref().map(|glance| glance.thorough_at);

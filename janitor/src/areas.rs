@@ -44,7 +44,8 @@ async fn mark(context: &Context, due: &watch::Sender<Vec<pb::Area>>) {
     }
 }
 
-/// The areas take turns, so a small one does not wait for a large one. Returns whether there was one to mark or clear.
+/// The areas take turns, so a small one does not wait for a large one. Returns whether there was one to mark
+/// or clear.
 async fn round(
     context: &Context,
     markings: &mut Markings,

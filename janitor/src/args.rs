@@ -9,7 +9,8 @@ use eggs_janitor_core::scrub::PERIOD_MIN;
 
 /// Repairs, checks, balances and cleans up an EggsFS cluster
 ///
-/// Run one on every host, all with the same settings. They share the work, and if a janitor goes down, the others take over.
+/// Run one on every host, all with the same settings. They share the work, and if a janitor goes down, the
+/// others take over.
 #[derive(Debug, Clone, Parser)]
 #[command(name = "eggs-janitor", version)]
 #[command(mut_arg("listen", |arg| arg.required(false).default_value("127.0.0.1:5005")))]
@@ -27,7 +28,8 @@ pub struct JanitorArgs {
 /// How fast the janitor works, how often, and what it does without being asked.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct Settings {
-    /// The most that repair and balancing of all janitors together may write, in MB (10⁶ bytes) per second; 0: no limit
+    /// The most that repair and balancing of all janitors together may write, in MB (10⁶ bytes) per second;
+    /// 0: no limit
     #[arg(long, value_name = "MB", default_value_t = 0)]
     pub repair_rate: u64,
 
@@ -51,16 +53,19 @@ pub struct Settings {
     #[arg(long, value_name = "MB", default_value_t = 0)]
     pub scrub_rate: u64,
 
-    /// A disk that is down for this long is removed: its blocks are rebuilt on others; 0s: only operators remove disks
+    /// A disk that is down for this long is removed: its blocks are rebuilt on others; 0s: only operators
+    /// remove disks
     #[arg(long, value_name = "TIME", default_value = "15min", value_parser = duration)]
     pub lost_after: Duration,
 
-    /// The most disks that the janitor removes at the same time. If more are down, an operator must decide. One
-    /// host that is down with all of its disks counts as one disk, as long as most disks of the cluster are up
+    /// The most disks that the janitor removes at the same time. If more are down, an operator must decide.
+    /// One host that is down with all of its disks counts as one disk, as long as most disks of the cluster
+    /// are up
     #[arg(long, value_name = "N", default_value_t = Limits::default().disks)]
     pub lost_max: u32,
 
-    /// The same limit as a share of all disks, and of all hosts, in percent. It counts if it is more than --lost-max
+    /// The same limit as a share of all disks, and of all hosts, in percent. It counts if it is more than
+    /// --lost-max
     #[arg(long, value_name = "PERCENT", default_value_t = Limits::default().share_percent, value_parser = clap::value_parser!(u32).range(0..=100))]
     pub lost_share: u32,
 
@@ -68,13 +73,14 @@ pub struct Settings {
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = duration)]
     pub garbage_interval: Duration,
 
-    /// How often to look for deleted files and old versions that no policy and no snapshot keeps any more. Where
-    /// nothing is due, the janitor looks less often. For each such time that it is late, it works twice as hard
+    /// How often to look for deleted files and old versions that no policy and no snapshot keeps any more.
+    /// Where nothing is due, the janitor looks less often. For each such time that it is late, it works twice
+    /// as hard
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = duration)]
     pub collect_interval: Duration,
 
-    /// The longest pause before the janitor tries again to spread spans that it could not move. Others are spread as soon as
-    /// the disks allow it; 0s: spread nothing
+    /// The longest pause before the janitor tries again to spread spans that it could not move. Others are
+    /// spread as soon as the disks allow it; 0s: spread nothing
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = duration)]
     pub spread_interval: Duration,
 
@@ -82,7 +88,8 @@ pub struct Settings {
     #[arg(long)]
     pub no_rebalance: bool,
 
-    /// The pause between looks at what has changed in the trees with the policies cloud, local and expire. It is longer after a long look that has found nothing to do
+    /// The pause between looks at what has changed in the trees with the policies cloud, local and expire. It
+    /// is longer after a long look that has found nothing to do
     #[arg(long, value_name = "TIME", default_value = "1min", value_parser = duration)]
     pub tier_interval: Duration,
 

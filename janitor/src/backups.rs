@@ -1,6 +1,8 @@
-//! Backs up the metadata. The chosen janitor keeps a task for each place: `disk` is that of a disk, and `bucket` that of a bucket.
+//! Backs up the metadata. The chosen janitor keeps a task for each place: `disk` is that of a disk, and
+//! `bucket` that of a bucket.
 //!
-//! `eggs-backup-core` chooses the places and runs the rounds. [`Backups`] has what the tasks tell garbage collection and the registry.
+//! `eggs-backup-core` chooses the places and runs the rounds. [`Backups`] has what the tasks tell garbage
+//! collection and the registry.
 
 mod bucket;
 mod changes;
@@ -90,8 +92,9 @@ async fn keep_disks(context: &Context) {
     }
 }
 
-/// Forgets the failures that say nothing about a disk's health: old failures, and failures of offline disks. While a host restarts, each
-/// of its disks may fail a round. The host must get a backup again as soon as it is back.
+/// Forgets the failures that say nothing about a disk's health: old failures, and failures of offline disks.
+/// While a host restarts, each of its disks may fail a round. The host must get a backup again as soon as it
+/// is back.
 fn forget_failures(failed_at: &mut BTreeMap<BlockServiceId, Instant>, map: &pb::ClusterMapReply) {
     failed_at.retain(|_, at| at.elapsed() < SHUNNED);
     for offline in map.block_services.iter().filter(|disk| disk.flags & flags::STALE != 0) {
@@ -121,7 +124,8 @@ async fn scrub_newest(context: &Context, id: BlockServiceId) -> Result<(), Backu
     place::scrub(&served, &manifest).await
 }
 
-/// Opens the writer of a place. It removes what failed rounds have left there, because the next round may need that room.
+/// Opens the writer of a place. It removes what failed rounds have left there, because the next round may
+/// need that room.
 async fn open(
     context: &Context,
     place: BlockServiceId,
@@ -138,7 +142,8 @@ async fn open(
     Ok(writer)
 }
 
-/// Puts the cluster in doubt if the error says that a backup has changes which it lacks. Returns whether the map shows that now.
+/// Puts the cluster in doubt if the error says that a backup has changes which it lacks. Returns whether the
+/// map shows that now.
 async fn note_if_ahead(context: &Context, place: BlockServiceId, error: &BackupError) -> bool {
     let &BackupError::Ahead(cut) = error else { return false };
     tracing::warn!(%place, %error, "a backup is kept for an admin");

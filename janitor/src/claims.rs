@@ -19,7 +19,7 @@ pub(crate) const POLICIES_FRESH: Duration = Duration::from_secs(10);
 pub(crate) struct RecentClaims(Mutex<Option<(Instant, Arc<Claims>)>>);
 
 impl RecentClaims {
-    /// As [`Claims::on`].
+    /// As [`ClaimFinder::on`].
     pub async fn on(
         &self,
         context: &Context,

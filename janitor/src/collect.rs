@@ -1,10 +1,11 @@
-//! Collection: removes deleted files and old versions that no policy and no snapshot keeps any more, so that their
-//! space becomes free.
+//! Collection: removes deleted files and old versions that no policy and no snapshot keeps any more, so that
+//! their space becomes free.
 //!
-//! `janitor/core` decides which entries are removed (GC-1 …) and how fast, and the shards check every removal. This file finds
-//! the directories in the shards of this janitor's share (JA-15). Regular rounds ask the shards which ones are due, and a `job` looks at all
-//! directories below one. `round` looks at them, `look` at the entries of one, and `count` tells people how much is left.
-//! `limit` runs rounds of its own where a quota limits history.
+//! `janitor/core` decides which entries are removed (GC-1 …) and how fast, and the shards check every
+//! removal. This file finds the directories in the shards of this janitor's share (JA-15). Regular rounds ask
+//! the shards which ones are due, and a `job` looks at all directories below one. `round` looks at them,
+//! `look` at the entries of one, and `count` tells people how much is left. `limit` runs rounds of its own
+//! where a quota limits history.
 
 mod attributes;
 pub(crate) mod count;
@@ -31,7 +32,8 @@ use crate::jobs;
 const LOOK: Duration = Duration::from_secs(1);
 /// While the collector works, it asks for the map this often, so that it soon hears of a pause.
 const MAP_AGE_MAX: Duration = Duration::from_millis(500);
-/// If nothing is due, the pause grows in steps up to this many intervals, so that an idle cluster does little.
+/// If nothing is due, the pause grows in steps up to this many intervals, so that an idle cluster does
+/// little.
 const AT_REST: u32 = 12;
 /// The most directories of one host that a round begins with.
 const DIRECTORIES: u32 = 512;
@@ -95,7 +97,8 @@ pub(crate) async fn run(context: &Context) {
     }
 }
 
-/// Waits until this janitor has a share or is the chosen one, which ends jobs. Returns false while nothing may be collected.
+/// Waits until this janitor has a share or is the chosen one, which ends jobs. Returns false while nothing
+/// may be collected.
 async fn is_active(context: &Context, was_paused: &mut bool) -> bool {
     let takes_part = |map: &pb::ClusterMapReply| {
         context.is_chosen(map) || Share::of_upkeep(map, context.boot) != Share::NONE
@@ -121,8 +124,8 @@ async fn is_active(context: &Context, was_paused: &mut bool) -> bool {
     false
 }
 
-/// Whether work that began under `share` continues: people have neither paused collection nor cancelled or replaced the job, and the
-/// share is the same.
+/// Whether work that began under `share` continues: people have neither paused collection nor cancelled or
+/// replaced the job, and the share is the same.
 fn goes_on(context: &Context, share: Share, job: Option<&pb::Job>) -> bool {
     let is_open = job.is_none_or(|job| context.map.get().jobs.iter().any(|open| open.id == job.id));
     is_open && context.collects() && share != Share::NONE && context.upkeep_share() == share
@@ -142,7 +145,8 @@ async fn working<T>(context: &Context, work: impl Future<Output = T>) -> T {
     }
 }
 
-/// Looks at the directories that are due, on all hosts at the same time. Returns false if some of them stay due.
+/// Looks at the directories that are due, on all hosts at the same time. Returns false if some of them stay
+/// due.
 async fn round(context: &Context, share: Share, due: Vec<pb::ListDueReply>) -> bool {
     context.momentum.lock().begin(context.now());
     match Round::begin(context, share, None).await {
@@ -169,15 +173,16 @@ fn first_due(context: &Context, share: Share) -> pb::ListDue {
     pb::ListDue { until, limit: DIRECTORIES, share_index, share_count, ..pb::ListDue::default() }
 }
 
-/// Hosts of 0.3.0 answer for all shares. If a page of theirs has nothing for this one, the other janitors must remove it first.
+/// Hosts of 0.3.0 answer for all shares. If a page of theirs has nothing for this one, the other janitors
+/// must remove it first.
 fn keep_share(reply: &mut pb::ListDueReply, share: Share) {
     reply.directories.retain(|&directory| share.owns(InodeId(directory).shard()));
     reply.attribute_shards.retain(|&shard| u8::try_from(shard).is_ok_and(|shard| share.owns(ShardId(shard))));
     reply.more &= !reply.directories.is_empty();
 }
 
-/// The directories that are due, for each host that has some, and whether all hosts have answered. Notes how long they have
-/// waited. The question wakes no sleeping group.
+/// The directories that are due, for each host that has some, and whether all hosts have answered. Notes how
+/// long they have waited. The question wakes no sleeping group.
 async fn due(context: &Context, share: Share) -> (Vec<pb::ListDueReply>, bool) {
     let op = first_due(context, share);
     let hosts = context.upkeep.hosts_of(|shard| share.owns(shard));
@@ -205,7 +210,8 @@ async fn due(context: &Context, share: Share) -> (Vec<pb::ListDueReply>, bool) {
         |reply: &pb::ListDueReply| if reply.first_visit == 0 { reply.last_visit } else { reply.first_visit };
     let visits = replies.iter().filter(|reply| !reply.directories.is_empty()).map(first);
     let due_at = visits.min().map(|visit| Time(visit.saturating_add(context.grace_ns())));
-    // The host that is silent may be the one that is furthest behind. A job that makes no progress stays late, too.
+    // The host that is silent may be the one that is furthest behind. A job that makes no progress stays
+    // late, too.
     if is_whole && (due_at.is_some() || job::next(context).is_none()) {
         context.lateness.lock().found(due_at, context.now());
     } else {

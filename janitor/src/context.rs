@@ -195,13 +195,14 @@ impl Context {
         self.share()
     }
 
-    /// This janitor's part of collection, tiering, totals and exports now. While shares change, two janitors may have the same part.
+    /// This janitor's part of collection, tiering, totals and exports now. While shares change, two janitors
+    /// may have the same part.
     pub fn upkeep_share(&self) -> Share {
         Share::of_upkeep(&self.map.get(), self.boot)
     }
 
-    /// Waits until a job that can be postponed should begin its next round, which needs a map of which this is true. It pauses while the
-    /// cluster is short of CPU, so that maintenance leaves the CPU to users.
+    /// Waits until a job that can be postponed should begin its next round, which needs a map of which this
+    /// is true. It pauses while the cluster is short of CPU, so that maintenance leaves the CPU to users.
     pub async fn until_next_round(&self, holds: impl Fn(&pb::ClusterMapReply) -> bool) {
         let rest = self.registry.rest();
         if !rest.is_zero() {
@@ -229,7 +230,8 @@ impl Context {
         empty
     }
 
-    /// Whether there are disks that should be emptied and are not. Moves that are not necessary wait for them.
+    /// Whether there are disks that should be emptied and are not. Moves that are not necessary wait for
+    /// them.
     pub fn is_repairing(&self) -> bool {
         let map = self.map.get();
         let empty = self.empty();
@@ -237,13 +239,14 @@ impl Context {
         emptied.any(|info| !empty.contains(&BlockServiceId(info.id)))
     }
 
-    /// Whether backups have failed for so long that garbage no longer waits for them. Moves that are not necessary stop then, because each
-    /// takes blocks from the last backup.
+    /// Whether backups have failed for so long that garbage no longer waits for them. Moves that are not
+    /// necessary stop then, because each takes blocks from the last backup.
     pub fn are_backups_overdue(&self) -> bool {
         eggs_proto::backups::are_overdue(&self.map.get())
     }
 
-    /// Whether the janitor makes moves that nobody has asked for and that add no safety. While nothing is erased, they would fill the disks.
+    /// Whether the janitor makes moves that nobody has asked for and that add no safety. While nothing is
+    /// erased, they would fill the disks.
     pub fn may_tidy(&self) -> bool {
         !self.are_backups_overdue() && !Destruction::Erasure.waits(&self.map.get())
     }
@@ -293,7 +296,8 @@ impl Context {
         self.settings.collect_interval.max(COLLECT_INTERVAL_MIN)
     }
 
-    /// Removes the reports about blocks that are right now, marks those that cannot be rebuilt, and returns all that are left.
+    /// Removes the reports about blocks that are right now, marks those that cannot be rebuilt, and returns
+    /// all that are left.
     pub async fn bad_blocks(
         &self,
         changes: pb::ListBadBlocks,
@@ -357,8 +361,8 @@ pub(crate) fn disk_repairs(map: &pb::ClusterMapReply) -> impl Iterator<Item = &p
     tasks.filter(|task| task.kind() == JanitorTaskRepair && task.about != 0)
 }
 
-/// The progress of jobs to report. A janitor that does not work forgets it: another one has continued the jobs, and the
-/// registry's version counts.
+/// The progress of jobs to report. A janitor that does not work forgets it: another one has continued the
+/// jobs, and the registry's version counts.
 fn to_tell(jobs: &mut Vec<pb::JobProgress>, works: bool) -> Vec<pb::JobProgress> {
     if !works {
         jobs.clear();

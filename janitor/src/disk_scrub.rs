@@ -1,6 +1,8 @@
-//! The scrub of a single disk: checks every block that files have there, and repairs the bad ones immediately (ADR 0090).
+//! The scrub of a single disk: checks every block that files have there, and repairs the bad ones immediately
+//! (ADR 0090).
 //!
-//! An admin or the registry starts it, and the registry stores its progress. The chosen janitor does the work, at the rate of a repair.
+//! An admin or the registry starts it, and the registry stores its progress. The chosen janitor does the
+//! work, at the rate of a repair.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -159,7 +161,8 @@ async fn check_blocks(
         let kind = match verdict {
             BlockVerdict::Right => continue,
             BlockVerdict::Missing => pb::BadBlockKind::BadBlockMissing,
-            // A refusal means other contents under this id, or a disk that is lost by now. A rebuild does no harm in either case.
+            // A refusal means other contents under this id, or a disk that is lost by now. A rebuild does no
+            // harm in either case.
             BlockVerdict::Corrupt | BlockVerdict::Refused(_) => pb::BadBlockKind::BadBlockCorrupt,
             BlockVerdict::Unknown(why) => {
                 unchecked = Some(why);
@@ -174,7 +177,8 @@ async fn check_blocks(
     unchecked.map_or(Ok(()), Err)
 }
 
-/// Rebuilds bad blocks, and reports those that stay bad. A disk may lack far more blocks than the registry records.
+/// Rebuilds bad blocks, and reports those that stay bad. A disk may lack far more blocks than the registry
+/// records.
 async fn repair(context: &Context, bad: BTreeMap<SpanKey, Vec<pb::BadBlock>>) -> Result<(), String> {
     let claims = &RecentClaims::default();
     let repairs = bad.into_iter().map(|(key, blocks)| async move {
@@ -199,7 +203,8 @@ async fn sweep(
     disk: &pb::BlockServiceInfo,
     scrub: &mut pb::DiskScrub,
 ) -> Result<(), String> {
-    // The backups of the cluster from which this one was restored may name its later blocks. `backups::leftovers` erases those.
+    // The backups of the cluster from which this one was restored may name its later blocks.
+    // `backups::leftovers` erases those.
     let spared = context.read_registry(pb::ReadRegistry::default()).await?.skipped_blocks;
     let began = Instant::now();
     while scrub.shards_swept < SHARDS.into() && began.elapsed() < TURN {

@@ -1,9 +1,11 @@
-//! Deletes the files that are older than the policy `expire` allows (ADR 0082). They stay in history, as any deleted file does.
+//! Deletes the files that are older than the policy `expire` allows (ADR 0082). They stay in history, as any
+//! deleted file does.
 //!
-//! The walk of `aging` only finds candidates. `directory` checks them again just before it unlinks them (JA-16), `prune` removes the
-//! directories that S3 made for them, and `uploads` ends multipart uploads.
+//! The walk of `aging` only finds candidates. `directory` checks them again just before it unlinks them
+//! (JA-16), `prune` removes the directories that S3 made for them, and `uploads` ends multipart uploads.
 //!
-//! Only the chosen janitor does this, and only when a file is due or a shard has logged something. So an idle cluster stays asleep.
+//! Only the chosen janitor does this, and only when a file is due or a shard has logged something. So an idle
+//! cluster stays asleep.
 
 mod directory;
 mod prune;
@@ -106,7 +108,8 @@ impl Known {
             return Ok(());
         }
         let with_policy = self.shards.values().flat_map(|(_, tops)| tops).copied().collect::<BTreeSet<_>>();
-        // A tree that has lost its own policy stays a tree while it inherits one, because the walk of the tree above has left it out.
+        // A tree that has lost its own policy stays a tree while it inherits one, because the walk of the
+        // tree above has left it out.
         let tops = with_policy.iter().chain(self.trees.keys()).copied().collect::<BTreeSet<_>>();
         if tops.is_empty() {
             return Ok(());

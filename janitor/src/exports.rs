@@ -1,12 +1,15 @@
 //! Keeps exported directories in their buckets (TI-4).
 //!
-//! A round makes a snapshot, sends what differs from the last one that was finished, records its instant, and removes the older one. A
-//! round that was interrupted is repeated with the same snapshot, since the bucket has a part of exactly that difference.
+//! A round makes a snapshot, sends what differs from the last one that was finished, records its instant, and
+//! removes the older one. A round that was interrupted is repeated with the same snapshot, since the bucket
+//! has a part of exactly that difference.
 //!
-//! A round waits while its directory is being removed, and fails if that is gone or has lost all its files. The bucket then stays as it is.
-//! When another directory has taken the export over, the round compares that with the bucket.
+//! A round waits while its directory is being removed, and fails if that is gone or has lost all its files.
+//! The bucket then stays as it is. When another directory has taken the export over, the round compares that
+//! with the bucket.
 //!
-//! Each export has one janitor (`tenure`). All state is in the registry, so its successor continues with the same snapshots.
+//! Each export has one janitor (`tenure`). All state is in the registry, so its successor continues with the
+//! same snapshots.
 
 mod owner;
 mod tenure;
@@ -43,7 +46,8 @@ const PROBLEM_BYTES_MAX: usize = 500;
 /// After this time a bucket is opened again, since what its server refuses may have changed.
 const BUCKET_AGE_MAX: Duration = Duration::from_secs(3600);
 
-/// A bucket is kept between rounds, because it learns from refusals what its server needs. Only opening it reads the credentials.
+/// A bucket is kept between rounds, because it learns from refusals what its server needs. Only opening it
+/// reads the credentials.
 struct OpenBucket {
     bucket: Bucket,
     opened: Instant,
@@ -167,11 +171,13 @@ fn is_own(context: &Context, id: u64) -> bool {
     is_assigned(&context.map.get(), context.boot, id)
 }
 
-/// The exports on which this janitor should work after a pause. The list is empty while the registry does not answer.
+/// The exports on which this janitor should work after a pause. The list is empty while the registry does not
+/// answer.
 async fn own_exports_after(context: &Context, pause: Duration) -> Vec<pb::Export> {
     sleep(pause).await;
     let map = context.map.get();
-    // After a restore or a start from older metadata, the bucket may have the only copy of newer files (RG-39).
+    // After a restore or a start from older metadata, the bucket may have the only copy of newer files
+    // (RG-39).
     let waits = Destruction::Export.waits(&map) || backups::are_unchecked(&map);
     if context.upkeep_share() == Share::NONE || map.level < LEVEL_TIERS || waits {
         return Vec::new();
@@ -362,7 +368,8 @@ async fn make_snapshot(
     Ok(instant)
 }
 
-/// Whether a round would empty the bucket. An `rm -r` that may not remove some directories leaves such a tree.
+/// Whether a round would empty the bucket. An `rm -r` that may not remove some directories leaves such a
+/// tree.
 async fn has_lost_all_files(
     context: &Context,
     export: &pb::Export,
@@ -382,7 +389,8 @@ async fn has_lost_all_files(
     }
 }
 
-/// Waits for an instant at which the tree is neither being removed nor being undeleted. Also returns its totals.
+/// Waits for an instant at which the tree is neither being removed nor being undeleted. Also returns its
+/// totals.
 async fn settled_instant(context: &Context, export: &pb::Export) -> Result<(Time, Usage), Unfinished> {
     let directory = InodeId(export.directory);
     let began = Instant::now();

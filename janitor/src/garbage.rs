@@ -1,7 +1,8 @@
-//! Erases blocks that no file needs: replaced ones, those of purged files, and those that writers have left. Returns the
-//! loans of such files, too, which may purge their lenders in turn.
+//! Erases blocks that no file needs: replaced ones, those of purged files, and those that writers have left.
+//! Returns the loans of such files, too, which may purge their lenders in turn.
 //!
-//! Each janitor does this for the shards of its share. Those that make no backups take their horizons from the map (ADR 0066).
+//! Each janitor does this for the shards of its share. Those that make no backups take their horizons from
+//! the map (ADR 0066).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -27,8 +28,8 @@ const PAGE: u32 = 2048;
 /// Shards that are looked at at the same time.
 const SHARDS_IN_FLIGHT: usize = 4;
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
-/// If there is nothing to erase, the pause grows in steps up to this many intervals, so that an idle cluster does
-/// little.
+/// If there is nothing to erase, the pause grows in steps up to this many intervals, so that an idle cluster
+/// does little.
 const AT_REST: u32 = 4;
 /// The pause after blocks were replaced, so that those that are replaced meanwhile are erased together.
 const GATHER: Duration = Duration::from_secs(2);
@@ -87,8 +88,8 @@ async fn until_it_takes_part(context: &Context) {
 }
 
 impl Round {
-    /// Looks at the shards of this janitor, and again at those whose garbage needs a new backup. Then it follows chains of loans
-    /// into any shard, until the other shards have waited for `interval`.
+    /// Looks at the shards of this janitor, and again at those whose garbage needs a new backup. Then it
+    /// follows chains of loans into any shard, until the other shards have waited for `interval`.
     async fn go(context: &Context, interval: Duration) -> Round {
         let map = context.map.get();
         let own = share(&map, context.boot);
@@ -152,7 +153,8 @@ impl Round {
     }
 }
 
-/// Asks the chosen janitor for new backups, and waits until the horizons of `shards` are later than in the map `before`.
+/// Asks the chosen janitor for new backups, and waits until the horizons of `shards` are later than in the
+/// map `before`.
 async fn ask_for_backups(context: &Context, before: &pb::ClusterMapReply, shards: &BTreeSet<ShardId>) {
     context.referred.lock().backups_wanted += 1;
     let of = |map: &pb::ClusterMapReply, shard: ShardId| {
@@ -179,7 +181,8 @@ pub(crate) async fn follow_others(context: &Context) {
     );
 }
 
-/// Wakes [`run`] when a doubt begins or ends. After a restore, the first round makes the shards sure of their loans.
+/// Wakes [`run`] when a doubt begins or ends. After a restore, the first round makes the shards sure of their
+/// loans.
 async fn follow_doubts(context: &Context) {
     let mut seen = 0;
     loop {
@@ -194,7 +197,8 @@ async fn changed(context: &Context, seen: u64, count: impl Fn(&pb::ClusterMapRep
     count(&context.map.get())
 }
 
-/// Wakes [`run`] when other janitors have replaced or given up blocks. Balancing must see soon that a disk has become emptier.
+/// Wakes [`run`] when other janitors have replaced or given up blocks. Balancing must see soon that a disk
+/// has become emptier.
 async fn follow_moves(context: &Context) {
     let moved = |map: &pb::ClusterMapReply| {
         let members = map.janitor.iter().flat_map(|janitor| &janitor.members);
@@ -326,8 +330,8 @@ async fn return_loans(
     Ok(())
 }
 
-/// The disks of these blocks. An unknown disk may be gone for good, or newer than the map here. So the map is requested
-/// after the blocks were listed, and has every disk that they may be on.
+/// The disks of these blocks. An unknown disk may be gone for good, or newer than the map here. So the map is
+/// requested after the blocks were listed, and has every disk that they may be on.
 async fn disks_of(context: &Context, blocks: &[pb::GarbageBlock]) -> Result<Disks, RegistryCallError> {
     let disks = context.disks();
     let all = blocks.iter().all(|block| disks.knows(BlockServiceId(block.block_service)));

@@ -1,6 +1,8 @@
-//! Makes the handovers that users have asked for: `publish`, and moves to other areas, of trees with settings (SE-1).
+//! Makes the handovers that users have asked for: `publish`, and moves to other areas, of trees with settings
+//! (SE-1).
 //!
-//! [`Handover`] has the steps. A request stays in the registry until all are done, so the next janitor finishes what this one began.
+//! [`Handover`] has the steps. A request stays in the registry until all are done, so the next janitor
+//! finishes what this one began.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -14,7 +16,8 @@ use crate::context::Context;
 
 /// How often the registry is asked while the map says that a handover is unfinished.
 const INTERVAL: Duration = Duration::from_millis(500);
-/// Marking that makes no progress for this long is tried again in the next round, so that other handovers can be made. A hold ends sooner.
+/// Marking that makes no progress for this long is tried again in the next round, so that other handovers can
+/// be made. A hold ends sooner.
 const BUSY_MAX: Duration = Duration::from_secs(10);
 
 pub(crate) async fn run(context: &Context) {

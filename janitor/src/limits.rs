@@ -1,7 +1,8 @@
-//! Watches quotas: names those that are nearly full in the heartbeat, and has the limits on history enforced. Also names the directories that
-//! store files without parity.
+//! Watches quotas: names those that are nearly full in the heartbeat, and has the limits on history enforced.
+//! Also names the directories that store files without parity.
 //!
-//! Only the chosen janitor does this, and only after a shard has logged something. So an idle cluster stays asleep.
+//! Only the chosen janitor does this, and only after a shard has logged something. So an idle cluster stays
+//! asleep.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -19,7 +20,8 @@ const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(300);
 /// A pause is this many times as long as the round before it.
 const PAUSE_FACTOR: u32 = 4;
-/// History that stays beyond its limit is counted this often within the grace: entries leave the grace, and snapshots end.
+/// History that stays beyond its limit is counted this often within the grace: entries leave the grace, and
+/// snapshots end.
 const COUNTS_PER_GRACE: u64 = 4;
 /// To find policies without parity, all shards are asked. That happens at most once in this many rounds.
 const ROUNDS_PER_SEARCH: u32 = 6;

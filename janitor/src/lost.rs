@@ -44,7 +44,8 @@ pub(crate) async fn run(context: &Context) {
     }
 }
 
-/// After a restore, disks are away until people bring them back, so none is given up before an admin has looked (RG-39).
+/// After a restore, disks are away until people bring them back, so none is given up before an admin has
+/// looked (RG-39).
 fn in_force(limits: Limits, map: &pb::ClusterMapReply) -> Limits {
     Limits { after: limits.after.filter(|_| !Destruction::GivingUp.waits(map)), ..limits }
 }
@@ -61,8 +62,8 @@ fn unasked(limits: &Limits, disks: &Disks) -> String {
     }
 }
 
-/// Explains why disks that are away are not given up: together with those that were given up and are not empty yet,
-/// there are too many.
+/// Explains why disks that are away are not given up: together with those that were given up and are not
+/// empty yet, there are too many.
 fn too_many(away: usize, given_up: usize, unasked: &str) -> String {
     let disks = |number: usize| count(number as u64, "disk is", "disks are");
     let mut text = format!("{} down and may be lost", disks(away));

@@ -1,6 +1,8 @@
-//! Looks for grants and access keys whose directories were removed, and for stopped followers, and names them in the heartbeat.
+//! Looks for grants and access keys whose directories were removed, and for stopped followers, and names them
+//! in the heartbeat.
 //!
-//! The registry has their rows, but only the shards know the directories. Exports and mounts notice such a loss themselves.
+//! The registry has their rows, but only the shards know the directories. Exports and mounts notice such a
+//! loss themselves.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

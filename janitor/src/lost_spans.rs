@@ -1,4 +1,5 @@
-//! Spans that have lost more blocks than their parity replaces. They are counted, named in the log, and shown (JA-3).
+//! Spans that have lost more blocks than their parity replaces. They are counted, named in the log, and shown
+//! (JA-3).
 
 use std::collections::BTreeSet;
 
@@ -13,7 +14,8 @@ const NAMED_MAX: usize = 16;
 /// The most files that are asked for their borrowers. Repair waits meanwhile.
 const ASKED_MAX: usize = 256;
 
-/// The lost spans that a round has found, each once. Beyond the size of the queue they are not distinguished (JA-5).
+/// The lost spans that a round has found, each once. Beyond the size of the queue they are not distinguished
+/// (JA-5).
 #[derive(Debug, Default)]
 pub(crate) struct LostSpans {
     all: BTreeSet<SpanKey>,

@@ -16,7 +16,8 @@ use eggs_proto::{InodeId, ShardId, pb};
 use crate::aging::tops_of;
 use crate::context::Context;
 
-/// A mover is without its key for a moment at its beginning and its end. So the key must be missing in two rounds, this far apart.
+/// A mover is without its key for a moment at its beginning and its end. So the key must be missing in two
+/// rounds, this far apart.
 const PAUSE_MIN: Duration = Duration::from_secs(10);
 
 #[derive(Default)]

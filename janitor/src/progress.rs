@@ -9,8 +9,8 @@ use pb::JanitorTaskKind as Kind;
 
 /// The most tasks that the registry gets: the most urgent ones.
 const TASKS_TOLD_MAX: usize = 128;
-/// A rate below this counts as 0. Otherwise the rate of an idle task would change for a long time, and every change is
-/// sent to all watchers.
+/// A rate below this counts as 0. Otherwise the rate of an idle task would change for a long time, and every
+/// change is sent to all watchers.
 const RATE_MIN: u64 = 1000;
 /// The longest text about the state of a task.
 const STATE_BYTES_MAX: usize = 300;
@@ -34,7 +34,8 @@ impl Board {
         change_in(&mut self.tasks.lock(), kind, about, now, change);
     }
 
-    /// Changes the task about repair in general, not of one disk. It is removed when it says nothing any more.
+    /// Changes the task about repair in general, not of one disk. It is removed when it says nothing any
+    /// more.
     pub fn repair_on_the_whole(&self, now: Time, change: impl FnOnce(&mut pb::JanitorTask)) {
         let (mut tasks, kind) = (self.tasks.lock(), Kind::JanitorTaskRepair);
         change_in(&mut tasks, kind, 0, now, change);
@@ -92,7 +93,8 @@ fn change_in(
     });
     let before = entry.task.bytes_done;
     change(&mut entry.task);
-    // The registry refuses a heartbeat with texts that are too long, and would then count this janitor as away.
+    // The registry refuses a heartbeat with texts that are too long, and would then count this janitor as
+    // away.
     entry.task.state = one_line(&entry.task.state);
     entry.rate.add(entry.task.bytes_done.saturating_sub(before), now);
 }

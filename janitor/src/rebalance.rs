@@ -1,4 +1,5 @@
-//! Balances how full disks are: moves blocks from the fullest disk to disks that are emptier than the average (JA-7).
+//! Balances how full disks are: moves blocks from the fullest disk to disks that are emptier than the average
+//! (JA-7).
 
 use std::collections::BTreeMap;
 use std::time::Duration;

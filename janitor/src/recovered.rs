@@ -1,4 +1,5 @@
-//! Runs fsck after `eggsctl recover`. Until it has made lost loans again, the recovered shards free no purged file.
+//! Runs fsck after `eggsctl recover`. Until it has made lost loans again, the recovered shards free no purged
+//! file.
 
 use std::time::Duration;
 

@@ -1,9 +1,10 @@
-//! Repairs in rounds. A round searches for damaged spans, and repairs the most urgent ones at the same time (JA-2).
+//! Repairs in rounds. A round searches for damaged spans, and repairs the most urgent ones at the same time
+//! (JA-2).
 //!
-//! It searches the files of its share with blocks on disks that should be emptied, and their reported blocks. The queue
-//! is bounded; spans without a place in it are found by the next round. A round ends early if another disk is lost, or
-//! the shares change. A disk is empty if a round of the first janitor finds nothing of any share on it, and no span that
-//! is being written there (JA-11).
+//! It searches the files of its share with blocks on disks that should be emptied, and their reported blocks.
+//! The queue is bounded; spans without a place in it are found by the next round. A round ends early if
+//! another disk is lost, or the shares change. A disk is empty if a round of the first janitor finds nothing
+//! of any share on it, and no span that is being written there (JA-11).
 
 mod helping;
 mod lagging;
@@ -44,8 +45,8 @@ const LOOK: Duration = Duration::from_millis(500);
 /// The first pause after a round that could not do everything. It is doubled up to the longest.
 const PAUSE: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
-/// A disk is not called empty before it has been drained for this long. Until then, shards that do not know of it yet
-/// may place blocks there. These are listed.
+/// A disk is not called empty before it has been drained for this long. Until then, shards that do not know
+/// of it yet may place blocks there. These are listed.
 const HEARD_OF: Duration = Duration::from_secs(10);
 /// An empty disk is searched again after this time, for blocks that were being written when it was drained.
 const LOOK_AGAIN: Duration = Duration::from_secs(60);
@@ -141,7 +142,8 @@ pub(crate) async fn run(context: &Arc<Context>) {
     }
 }
 
-/// The disk with the most lost spans. The registry counts those of this disk, and adds what the janitors report beside them.
+/// The disk with the most lost spans. The registry counts those of this disk, and adds what the janitors
+/// report beside them.
 fn worst_disk(map: &pb::ClusterMapReply) -> Option<BlockServiceId> {
     disk_repairs(map).max_by_key(|task| (task.spans_lost, task.about)).map(|task| BlockServiceId(task.about))
 }
@@ -243,7 +245,8 @@ impl Round {
         (nothing_on, found)
     }
 
-    /// Searches and repairs. Returns the disks on which nothing was found, and an error if something did not answer.
+    /// Searches and repairs. Returns the disks on which nothing was found, and an error if something did not
+    /// answer.
     async fn go(
         self: &Arc<Self>,
         services: &[BlockServiceId],
@@ -284,8 +287,8 @@ impl Round {
         (nothing_on, found)
     }
 
-    /// Lost blocks are rebuilt from all disks. But all janitors read the same disk when it is drained, so they divide what one of
-    /// them would ask of it.
+    /// Lost blocks are rebuilt from all disks. But all janitors read the same disk when it is drained, so
+    /// they divide what one of them would ask of it.
     fn workers(&self, services: &[BlockServiceId]) -> u64 {
         let most = u64::from(self.context.settings.repairs_in_flight);
         let drained =
@@ -293,7 +296,8 @@ impl Round {
         if drained { self.share.part_of(most * services.len() as u64).min(most) } else { most }
     }
 
-    /// Drops the queue because another disk was lost, one is used again, or the shares have changed. The next round finds the spans again.
+    /// Drops the queue because another disk was lost, one is used again, or the shares have changed. The next
+    /// round finds the spans again.
     async fn overtaken(&self) {
         while !self.is_overtaken() {
             tokio::time::sleep(LOOK).await;
@@ -422,7 +426,8 @@ impl Round {
         }
     }
 
-    /// Ends when a worker must not wait for its turn: the next span has no block to spare, or the round is over.
+    /// Ends when a worker must not wait for its turn: the next span has no block to spare, or the round is
+    /// over.
     async fn until_pressing(&self) {
         loop {
             let found_all = self.found_all.load(Ordering::Acquire);

@@ -1,12 +1,13 @@
 //! Rewrites files below a directory whose policies have changed since.
 //!
-//! Files with pieces wait for a second pass. By then their lenders in the tree are rewritten, so most of them can go on sharing.
+//! Files with pieces wait for a second pass. By then their lenders in the tree are rewritten, so most of them
+//! can go on sharing.
 //!
-//! The cursor of a job is the path to its present place: for each directory on the way the id and the name that was
-//! reached. The registry gets it with every heartbeat, and a janitor that starts continues there.
+//! The cursor of a job is the path to its present place: for each directory on the way the id and the name
+//! that was reached. The registry gets it with every heartbeat, and a janitor that starts continues there.
 //!
-//! So this does not use the parallel walker of `eggs-trees`. That one has many directories half done and all their subdirectories
-//! waiting, which no cursor of bounded size describes.
+//! So this does not use the parallel walker of `eggs-trees`. That one has many directories half done and all
+//! their subdirectories waiting, which no cursor of bounded size describes.
 
 mod deleted;
 pub(crate) mod marked;
@@ -80,8 +81,8 @@ impl Cursor {
     }
 }
 
-/// The directories on the way, each with its policies. They are found through the one above: to find each from the root
-/// would take the square of a deep tree's depth.
+/// The directories on the way, each with its policies. They are found through the one above: to find each
+/// from the root would take the square of a deep tree's depth.
 #[derive(Default)]
 struct Directories {
     found: Vec<Directory>,

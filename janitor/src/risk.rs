@@ -1,7 +1,8 @@
-//! Counts the files that can lose no other block while disks are missing, so that nobody takes another disk away.
+//! Counts the files that can lose no other block while disks are missing, so that nobody takes another disk
+//! away.
 //!
-//! It reads the spans of files with blocks on the missing disks, and no others. That is as much as a repair of these disks reads.
-//! The shards rest between pages, as in [`spread`](crate::spread).
+//! It reads the spans of files with blocks on the missing disks, and no others. That is as much as a repair
+//! of these disks reads. The shards rest between pages, as in [`spread`](crate::spread).
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -17,9 +18,11 @@ use crate::spread::rest;
 
 /// How often to look which disks are missing.
 const LOOK: Duration = Duration::from_secs(1);
-/// Counting begins when the same disks are missing for this long: those of a host go and come one after the other.
+/// Counting begins when the same disks are missing for this long: those of a host go and come one after the
+/// other.
 const SETTLE: Duration = Duration::from_secs(5);
-/// While there are such files, they are counted again after this time, or after as long as the last count took, if they may have changed.
+/// While there are such files, they are counted again after this time, or after as long as the last count
+/// took, if they may have changed.
 const AGAIN: Duration = Duration::from_secs(10);
 /// While repair fills the links, each answer takes long.
 const SHARDS_IN_FLIGHT: usize = 8;

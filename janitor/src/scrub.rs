@@ -1,8 +1,8 @@
 //! Scrub: checks every block of every file on its disk, once in a period.
 //!
-//! Each janitor goes through the shards in a circle, and checks the files of its share. A file whose blocks were all
-//! right gets the time of the check. A bad block is reported as a reader would do, and repaired like other reported
-//! blocks. Blocks on a disk that is away are checked when it is back.
+//! Each janitor goes through the shards in a circle, and checks the files of its share. A file whose blocks
+//! were all right gets the time of the check. A bad block is reported as a reader would do, and repaired like
+//! other reported blocks. Blocks on a disk that is away are checked when it is back.
 
 use std::time::{Duration, Instant};
 
@@ -21,10 +21,12 @@ use crate::repair::scan::{FILES_IN_FLIGHT, expected};
 /// Blocks and bytes in one request, so that a host answers it in time.
 pub(crate) const BATCH_BLOCKS: usize = 64;
 pub(crate) const BATCH_BYTES: u64 = 64 << 20;
-/// The shortest and the longest pause between rounds. The longest is multiplied by the number of janitors that list each shard.
+/// The shortest and the longest pause between rounds. The longest is multiplied by the number of janitors
+/// that list each shard.
 const ROUND_MIN: Duration = Duration::from_secs(1);
 const ROUND_MAX: Duration = Duration::from_secs(3600);
-/// The longest pause before the first round of a share, since a cluster that starts or changes has other things to do.
+/// The longest pause before the first round of a share, since a cluster that starts or changes has other
+/// things to do.
 const FIRST_MAX: Duration = Duration::from_secs(60);
 
 /// A file that is being checked.
@@ -64,7 +66,8 @@ pub(crate) async fn run(context: &Context) {
                 tracing::debug!(%shard, %error, "shard not scrubbed yet");
                 has_failed = true;
             }
-            // The round goes on with a new share, so that it reaches the last shards however often shares change.
+            // The round goes on with a new share, so that it reaches the last shards however often shares
+            // change.
             is_same_share &= context.share() == share;
             tell(context, &round, u64::from(shard.0) + 1, last);
         }

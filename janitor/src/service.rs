@@ -1,5 +1,5 @@
-//! The life of a janitor: it joins the cluster, registers, does its share of the work, and the rest too while the
-//! registry has chosen it.
+//! The life of a janitor: it joins the cluster, registers, does its share of the work, and the rest too while
+//! the registry has chosen it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,7 +47,8 @@ pub enum Ended {
     Random(String),
 }
 
-/// Counters that alert rules and the dashboard use. They start at 0, because Prometheus sees no rise in the first value of a series.
+/// Counters that alert rules and the dashboard use. They start at 0, because Prometheus sees no rise in the
+/// first value of a series.
 const WATCHED_COUNTERS: [&str; 11] = [
     "eggs_janitor_repaired_bytes_total",
     "eggs_janitor_scrubbed_bytes_total",
@@ -73,8 +74,8 @@ impl Service {
         Service { config }
     }
 
-    /// Joins the cluster and works until `stop`. Stopping is safe at any instant: blocks that were not swapped in become garbage
-    /// after a while.
+    /// Joins the cluster and works until `stop`. Stopping is safe at any instant: blocks that were not
+    /// swapped in become garbage after a while.
     ///
     /// # Errors
     /// Those that no retry solves.
@@ -140,8 +141,8 @@ impl Service {
                 Box::pin(exports::run(&context)),
                 Box::pin(backups::run(&context)),
             ];
-            // All get their turn. `join_all` always polls them in this order, and tokio limits how much a task does in one
-            // poll: while there is much to repair, nothing might be left for the last ones.
+            // All get their turn. `join_all` always polls them in this order, and tokio limits how much a
+            // task does in one poll: while there is much to repair, nothing might be left for the last ones.
             let work: FuturesUnordered<_> = kinds.into_iter().collect();
             let result = tokio::select! {
                 result = beat => result,
@@ -154,7 +155,8 @@ impl Service {
     }
 }
 
-/// Withdraws the gauges that only the chosen janitor keeps current, whenever another one is chosen. Does not end.
+/// Withdraws the gauges that only the chosen janitor keeps current, whenever another one is chosen. Does not
+/// end.
 async fn withdraw_gauges(context: &Context) {
     let mut maps = context.map.clone();
     loop {

@@ -1,6 +1,6 @@
-//! Makes the snapshots that policies ask for (`daily=7`) when a day or a week begins, and when people have set a policy.
-//! The same round finds policies that 0.1.0 has stored. Their directories keep everything until the policies are set
-//! again.
+//! Makes the snapshots that policies ask for (`daily=7`) when a day or a week begins, and when people have
+//! set a policy. The same round finds policies that 0.1.0 has stored. Their directories keep everything until
+//! the policies are set again.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -65,8 +65,8 @@ pub(crate) async fn run(context: &Context) {
     }
 }
 
-/// The jobs to collect, and whether each is done. `policy set` gives such a job, which may have to wait. If there are too
-/// many it gives none, so the end of one may also mean that a policy was set.
+/// The jobs to collect, and whether each is done. `policy set` gives such a job, which may have to wait. If
+/// there are too many it gives none, so the end of one may also mean that a policy was set.
 fn jobs(map: &pb::ClusterMapReply) -> Vec<(u64, bool)> {
     let jobs = map.jobs.iter().filter(|job| job.kind() == Collect);
     jobs.map(|job| (job.id, job.progress.as_ref().is_some_and(|progress| progress.done))).collect()
@@ -83,7 +83,8 @@ async fn round(context: &Context) -> Result<RoundReport, ClientError> {
         let mut after = InodeId::NULL;
         loop {
             let page = context.upkeep.directories_of_shard(shard, after, false).await?;
-            // After everything that the page tells of. The registry accepts three quarters of the grace; requests take time.
+            // After everything that the page tells of. The registry accepts three quarters of the grace;
+            // requests take time.
             let now = context.client.date();
             let accepted = Duration::from_nanos(context.grace_ns() / 2);
             let reach = (JUST_BEGUN + began.elapsed()).min(accepted);
@@ -105,8 +106,8 @@ async fn round(context: &Context) -> Result<RoundReport, ClientError> {
     Ok(found)
 }
 
-/// Makes the snapshots of this day and week, if the directory does not have them, and locks them if a policy says so.
-/// Returns how many the registry has refused.
+/// Makes the snapshots of this day and week, if the directory does not have them, and locks them if a policy
+/// says so. Returns how many the registry has refused.
 async fn make(
     context: &Context,
     place: &pb::DirectoryPlaces,
@@ -138,7 +139,8 @@ async fn make(
     Ok(refused)
 }
 
-/// Whether the policy `locked` holds in a directory. If the directory cannot be followed to the root, only its own policy counts.
+/// Whether the policy `locked` holds in a directory. If the directory cannot be followed to the root, only
+/// its own policy counts.
 async fn is_locked(context: &Context, place: &pb::DirectoryPlaces) -> Result<bool, ClientError> {
     let locked = match context.client.directory_inode(InodeId(place.directory)).await {
         Ok(directory) => retention::locked(directory.policies()),

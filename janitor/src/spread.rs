@@ -1,7 +1,9 @@
-//! Moves blocks of under-spread spans to other failure domains, and gives fitted spans better layouts (JA-8, JA-9, JA-17).
+//! Moves blocks of under-spread spans to other failure domains, and gives fitted spans better layouts (JA-8,
+//! JA-9, JA-17).
 //!
-//! The shards count spans by shape, and the map has the sum. A pass lists the files of one shape that the disks can improve, and moves
-//! their blocks page by page. Below level 3 the shards count nothing, so one janitor reads all files in rounds instead. Nothing is stored.
+//! The shards count spans by shape, and the map has the sum. A pass lists the files of one shape that the
+//! disks can improve, and moves their blocks page by page. Below level 3 the shards count nothing, so one
+//! janitor reads all files in rounds instead. Nothing is stored.
 
 use std::time::{Duration, Instant};
 
@@ -23,13 +25,13 @@ use crate::repair::span::{self, Bad, Fixed};
 
 /// How often to check whether a pass or a round is due.
 const LOOK: Duration = Duration::from_secs(1);
-/// The pause after a page is this many times as long as it took to read, so that shards are busy with this for a quarter
-/// of the time. …
+/// The pause after a page is this many times as long as it took to read, so that shards are busy with this
+/// for a quarter of the time. …
 const REST: u32 = 3;
 /// … The pause is no longer than this, since a shard that was only silent needs no rest.
 const REST_MAX: Duration = Duration::from_secs(5);
-/// Ends the task's state while a round is owed, since a registry of 0.2.0 passes on the state but not `round_owed`.
-/// `eggs_shuckle_core::released` looks for these words.
+/// Ends the task's state while a round is owed, since a registry of 0.2.0 passes on the state but not
+/// `round_owed`. `eggs_shuckle_core::released` looks for these words.
 const OWED: &str = " (must read all files)";
 
 pub(crate) async fn run(context: &Context) {
@@ -118,7 +120,8 @@ async fn rounds(context: &Context) {
 
 /// `span_bytes`: what has moved of a span on average, to estimate the rest.
 fn tell(context: &Context, tally: Tally, span_bytes: u64, trouble: Option<&ClientError>) {
-    // The tally is of the whole cluster, and the registry adds up the tasks of all janitors. So only one reports it.
+    // The tally is of the whole cluster, and the registry adds up the tasks of all janitors. So only one
+    // reports it.
     let is_chosen = context.works();
     if is_chosen {
         metrics::gauge!("eggs_janitor_spans").set(tally.spans as f64);
@@ -229,7 +232,8 @@ impl<'a> Walk<'a> {
         }
     }
 
-    /// Spreads the spans of one page of files. Returns false if there are no more. A shard that does not answer is left out.
+    /// Spreads the spans of one page of files. Returns false if there are no more. A shard that does not
+    /// answer is left out.
     async fn page(&mut self) -> bool {
         let Some(&shard) = self.shards.last() else { return false };
         let page = self.page_of(shard).await;

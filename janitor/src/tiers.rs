@@ -1,8 +1,10 @@
 //! Copies spans to buckets and drops them from the disks, as the policies `cloud` and `local` say.
 //!
-//! A round walks the trees that have such policies (see `aging`), with their deleted files and the nameless files that they borrow from.
+//! A round walks the trees that have such policies (see `aging`), with their deleted files and the nameless
+//! files that they borrow from.
 //!
-//! A few janitors list the same directories, and each examines and moves the files of its share (JA-15). So they divide one large directory, too.
+//! A few janitors list the same directories, and each examines and moves the files of its share (JA-15). So
+//! they divide one large directory, too.
 
 mod directory;
 
@@ -25,11 +27,12 @@ use crate::claims::RecentClaims;
 use crate::context::Context;
 use crate::repair::scan::present;
 
-/// Files of a directory, and spans of a file, that are worked on at a time. The memory of repairs bounds their bytes.
+/// Files of a directory, and spans of a file, that are worked on at a time. The memory of repairs bounds
+/// their bytes.
 const FILES_IN_FLIGHT: usize = 32;
 const SPANS_IN_FLIGHT: usize = 4;
-/// A file with pieces is looked at again after this many intervals, because its lenders may lose their names. So is a file that a
-/// need keeps on the disks.
+/// A file with pieces is looked at again after this many intervals, because its lenders may lose their names.
+/// So is a file that a need keeps on the disks.
 const PIECES_INTERVALS: u32 = 10;
 
 /// What the last round has left of a tree.
@@ -156,7 +159,8 @@ impl Round<'_> {
         }
     }
 
-    /// Leaves out the other `tops`, which have policies of their own. Returns `None` if the next round must walk the whole tree.
+    /// Leaves out the other `tops`, which have policies of their own. Returns `None` if the next round must
+    /// walk the whole tree.
     async fn tree(
         &self,
         top: InodeId,

@@ -1,6 +1,8 @@
-//! Carries the totals of directories that have changed up to the root, and counts what was stored before there were totals.
+//! Carries the totals of directories that have changed up to the root, and counts what was stored before
+//! there were totals.
 //!
-//! Each janitor lists the shards of its share. Two janitors that list one shard do the work twice, and nothing else (TO-3).
+//! Each janitor lists the shards of its share. Two janitors that list one shard do the work twice, and
+//! nothing else (TO-3).
 
 use std::time::{Duration, Instant};
 
@@ -16,12 +18,15 @@ use tokio::time::timeout;
 
 use crate::context::Context;
 
-/// The pause between rounds. It grows to [`AT_REST`] while nothing changes. Readers do not wait for a round: they add what is unpropagated.
+/// The pause between rounds. It grows to [`AT_REST`] while nothing changes. Readers do not wait for a round:
+/// they add what is unpropagated.
 const INTERVAL: Duration = Duration::from_secs(2);
 const AT_REST: Duration = Duration::from_secs(8);
-/// A long round may have waited for a shard that was away. Its totals are old, so the next round must come soon.
+/// A long round may have waited for a shard that was away. Its totals are old, so the next round must come
+/// soon.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
-/// When a shard has not answered for this long, the remaining shards are listed side by side, so that it does not hold them up.
+/// When a shard has not answered for this long, the remaining shards are listed side by side, so that it does
+/// not hold them up.
 const PATIENCE: Duration = Duration::from_secs(3);
 const SHARDS_IN_FLIGHT: usize = 64;
 const CLIMBS_IN_FLIGHT: usize = 8;

@@ -1,4 +1,5 @@
-//! Lists the blocks on a disk, and erases those that no shard knows (JA-20). The janitor signs these requests itself, with the disk's key.
+//! Lists the blocks on a disk, and erases those that no shard knows (JA-20). The janitor signs these requests
+//! itself, with the disk's key.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -13,8 +14,8 @@ use crate::repair::scan::present;
 
 /// Blocks that are erased between two looks for a doubt.
 const BATCH: usize = 1000;
-/// A search misses a block that goes to another file meanwhile. That happens to a block at most twice: its span can join the file of its
-/// writer, and that file can replace the contents of another.
+/// A search misses a block that goes to another file meanwhile. That happens to a block at most twice: its
+/// span can join the file of its writer, and that file can replace the contents of another.
 const SEARCHES: usize = 3;
 /// How long one attempt waits for the writers of a shard, and the pause between its looks.
 const WRITERS_MAX: Duration = Duration::from_secs(30);
@@ -54,8 +55,9 @@ pub(crate) async fn sweep(
     erase(context, disk, &unknown).await
 }
 
-/// The blocks of a repair, and those in reserved places, belong to no span until their writer has finished. So no search finds them. This
-/// waits for the present writers. Later ones have none of the blocks that were listed before.
+/// The blocks of a repair, and those in reserved places, belong to no span until their writer has finished.
+/// So no search finds them. This waits for the present writers. Later ones have none of the blocks that were
+/// listed before.
 async fn until_all_are_in_spans(
     context: &Context,
     disk: BlockServiceId,

@@ -1,8 +1,10 @@
-//! Who may do what.
+//! Access control: callers, roles, and what operations require.
 //!
-//! An open cluster answers everybody, and some operations need the cluster secret. A closed one knows who asks, and each operation
-//! needs a [`Role`], in the cluster or by a grant in an area (ADR 0055). Servers decide by this (WI-9), and clients know by it when to show
-//! the secret. The operations themselves are in [`operations`](crate::operations) and [`permission`](crate::permission).
+//! An open cluster serves every caller, but some operations require the cluster secret. A closed cluster
+//! authenticates its callers, and each operation requires a [`Role`], either cluster-wide or through a grant
+//! in an area (ADR 0055). Servers enforce these rules (WI-9), and clients use them to decide when to send the
+//! secret. The requirements of the individual operations are in [`operations`](crate::operations) and
+//! [`permission`](crate::permission).
 
 use std::sync::Arc;
 
@@ -10,16 +12,16 @@ use crate::ids::InodeId;
 use crate::pass::Pass;
 use crate::pb::{self, UserRole};
 
-/// What a caller of a closed cluster may do. Each role may also do what those before it may.
+/// The role of a caller in a closed cluster. Each role includes the rights of the roles before it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
-    /// The cluster does not know the caller, who may ask for its way in. Or it is a user who has only grants.
+    /// An unauthenticated caller, who may only request access, or a user who has only grants.
     #[default]
     Stranger,
     Reader,
     Writer,
     Admin,
-    /// A daemon of the cluster, or whoever else has its secret.
+    /// A daemon of the cluster, or any other caller that has the cluster secret.
     Daemon,
 }
 
@@ -34,7 +36,7 @@ impl Role {
         }
     }
 
-    /// The role of a user; `None` if it is none that users have.
+    /// Converts a user's role. Returns `None` if the role is unspecified.
     pub fn of_user(role: UserRole) -> Option<Role> {
         match role {
             UserRole::Unspecified => None,
@@ -46,7 +48,7 @@ impl Role {
     }
 }
 
-/// What operations are for, in the words of refusals. Several operations share each.
+/// Descriptions of operations for "permission denied" messages. Each is shared by several operations.
 pub(crate) mod purpose {
     pub const READ: &str = "reading";
     pub const WRITE: &str = "writing files";
@@ -61,15 +63,15 @@ pub(crate) mod purpose {
     pub const MAINTAIN: &str = "the cluster's own work";
 }
 
-/// How the refusal ends if a caller's grants are for other areas.
+/// The end of the error message for a caller whose grants cover only other areas.
 pub const IN_AREA: &str = "has no such grant here";
 
-/// What an operation needs.
+/// The permissions that an operation requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Needs {
-    /// In a closed cluster.
+    /// The role required in a closed cluster.
     pub role: Role,
-    /// In an open cluster: the cluster secret.
+    /// Whether the cluster secret is required in an open cluster.
     pub secret: bool,
 }
 
@@ -77,40 +79,41 @@ impl Needs {
     pub const STRANGER: Needs = Needs { role: Role::Stranger, secret: false };
     pub const READER: Needs = Needs { role: Role::Reader, secret: false };
     pub const WRITER: Needs = Needs { role: Role::Writer, secret: false };
-    /// Everybody in an open cluster, as in 0.1.0.
+    /// Requires an admin in a closed cluster. An open cluster allows every caller, as in 0.1.0.
     pub const ADMIN: Needs = Needs { role: Role::Admin, secret: false };
-    /// Whoever runs the cluster.
+    /// Requires the cluster's operator: an admin in a closed cluster, or the cluster secret in an open
+    /// cluster.
     pub const OPERATOR: Needs = Needs { role: Role::Admin, secret: true };
     pub const DAEMON: Needs = Needs { role: Role::Daemon, secret: true };
 
-    /// What both together need.
+    /// Combines the requirements of two operations.
     #[must_use]
     pub fn and(self, other: Needs) -> Needs {
         Needs { role: self.role.max(other.role), secret: self.secret || other.secret }
     }
 }
 
-/// Who has sent a request, as far as the port knows that received it.
+/// The sender of a request, as identified by the port that received the request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Caller {
-    /// The cluster is open.
+    /// Any caller of an open cluster.
     Anybody,
     Known {
-        /// For the audit log: the name of a user, or what else is known.
+        /// The user's name, or another description of the caller, for the audit log.
         name: Arc<str>,
-        /// In the cluster.
+        /// The caller's cluster-wide role.
         role: Role,
-        /// That of the user, as its pass says. 0 without a pass.
+        /// The user's number from the pass, or 0 if the caller has no pass.
         number: u64,
         grants: Arc<[pb::Grant]>,
-        /// These as in [`Pass`](crate::pass::Pass).
+        /// `id`, `ways` and `is_lowered` have the same meaning as in [`Pass`](crate::pass::Pass).
         id: u64,
         ways: Arc<[u64]>,
         is_lowered: bool,
     },
 }
 
-/// The highest role that grants give in an inode that lists `areas`.
+/// Returns the highest role that `grants` give on an inode that lists `areas`.
 pub fn granted(grants: &[pb::Grant], areas: &[u64]) -> Role {
     let covering = grants.iter().filter(|grant| grant.area == 0 || areas.contains(&grant.area));
     covering.map(role_of).max().unwrap_or(Role::Stranger)
@@ -121,12 +124,12 @@ fn role_of(grant: &pb::Grant) -> Role {
 }
 
 impl Caller {
-    /// One that has a role in the cluster, and no pass of a user.
+    /// Creates a caller that has a cluster-wide role but no user pass.
     pub fn known(name: &str, role: Role) -> Caller {
         Pass { name: name.to_owned(), role, ..Pass::default() }.caller()
     }
 
-    /// The name of the caller, if it is a user of the registry. No user has the number 0.
+    /// Returns the caller's name if the caller is a user in the registry. No user has the number 0.
     pub fn user(&self) -> Option<&str> {
         match self {
             Caller::Known { name, number: 1.., .. } => Some(name),
@@ -134,7 +137,8 @@ impl Caller {
         }
     }
 
-    /// Identifies a user whatever its rights are, until it gets a new login. Below level 4 this is its number. 0 for other callers.
+    /// Returns an id that identifies the user regardless of its rights, until the user gets a new login.
+    /// Below level 4 this is the user's number. Returns 0 for callers that are not users.
     pub fn id(&self) -> u64 {
         match self {
             Caller::Anybody => 0,
@@ -143,7 +147,7 @@ impl Caller {
         }
     }
 
-    /// The directories that lead or led to its areas, in ascending order.
+    /// Returns the current and former directories that lead to the caller's areas, in ascending order.
     pub fn ways(&self) -> &[u64] {
         match self {
             Caller::Anybody => &[],
@@ -155,18 +159,19 @@ impl Caller {
         self.ways().binary_search(&directory.0).is_ok()
     }
 
-    /// Whether its pass has less than its user's login would get.
+    /// Returns whether the caller's pass has fewer rights than the user's login would get.
     pub fn is_lowered(&self) -> bool {
         matches!(self, Caller::Known { is_lowered: true, .. })
     }
 
-    /// Whether it is known to have all rights of a user. Only such a caller may hand out rights that outlast its pass. A pass without an
-    /// id cannot tell whether it was lowered.
+    /// Returns whether the caller is known to have all the rights of its user. Only such a caller may hand
+    /// out rights that outlast its pass. A pass without an id does not record whether its rights were
+    /// reduced.
     pub fn is_whole_user(&self) -> bool {
         matches!(self, Caller::Known { id: 1.., is_lowered: false, .. })
     }
 
-    /// Whether the cluster is closed and does not know it.
+    /// Returns whether the caller is an unauthenticated caller of a closed cluster.
     pub fn is_stranger(&self) -> bool {
         matches!(self, Caller::Known { role: Role::Stranger, number: 0, .. })
     }
@@ -178,12 +183,13 @@ impl Caller {
         }
     }
 
-    /// Whether a grant gives it this role in some area.
+    /// Returns whether a grant gives the caller at least `role` in some area.
     pub fn has_grant(&self, role: Role) -> bool {
         self.grants().iter().any(|grant| role_of(grant) >= role)
     }
 
-    /// Its role in an inode that lists `areas`. With an empty list: the role that it has everywhere.
+    /// Returns the caller's role on an inode that lists `areas`. With an empty list, returns the role that
+    /// the caller has everywhere.
     pub fn role_in(&self, areas: &[u64]) -> Role {
         match self {
             Caller::Anybody => Role::Admin,
@@ -191,13 +197,14 @@ impl Caller {
         }
     }
 
-    /// The answer if it lacks `role` in an inode.
+    /// Builds the error for a caller that lacks `role` on an inode.
     pub fn refusal_in_area(name: &str, error: pb::Error, role: Role) -> pb::Error {
         let message = format!("permission denied: this needs the role {}, and {name} {IN_AREA}", role.name());
         pb::Error { message, ..error }
     }
 
-    /// Whether it may do what needs this in the whole cluster. `has_secret`: the request has the cluster secret in its header.
+    /// Returns whether the caller meets `needs` cluster-wide. `has_secret` indicates that the request's
+    /// header contains the cluster secret.
     pub fn may(&self, needs: Needs, has_secret: bool) -> bool {
         has_secret
             || match self {
@@ -206,7 +213,7 @@ impl Caller {
             }
     }
 
-    /// Who it is, for the past. Empty in an open cluster.
+    /// Returns the caller's name, as recorded in history. Empty in an open cluster.
     pub fn name(&self) -> Arc<str> {
         match self {
             Caller::Anybody => Arc::default(),
@@ -214,13 +221,14 @@ impl Caller {
         }
     }
 
-    /// Whether it has the cluster secret, as its pass says.
+    /// Returns whether the caller's pass shows that it has the cluster secret.
     pub fn is_daemon(&self) -> bool {
         matches!(self, Caller::Known { role: Role::Daemon, .. })
     }
 
-    /// The answer if it may not do this: the service's `error`, with the role that is missing. In an open cluster it is the secret that
-    /// is missing, as `error` says already. `purpose`: what the operation is for, as in "writing files".
+    /// Builds the error for a caller that does not meet `needs`: the service's `error`, with a message that
+    /// names the missing role. In an open cluster `error` is returned unchanged, because it already says that
+    /// the secret is missing. `purpose` describes the operation, for example "writing files".
     pub fn refusal(&self, error: pb::Error, purpose: &str, needs: Needs) -> pb::Error {
         let Caller::Known { name, role, number, .. } = self else { return error };
         let needed = match needs.role {

@@ -1,17 +1,19 @@
 //! POSIX access control lists, and the permissions of a new inode (ADR 0060).
 //!
-//! An ACL is an extended attribute in the format of Linux, and shards do not look into it. A `chmod` therefore leaves the stored bytes
-//! alone, and a reader takes the entries for owner, mask and others from the mode ([`current`]).
+//! An ACL is an extended attribute in the Linux format, which shards do not interpret. A `chmod` therefore
+//! leaves the stored bytes unchanged, and a reader takes the entries for owner, mask and others from the mode
+//! ([`current`]).
 
 use bytes::{BufMut as _, Bytes};
 
 use crate::InodeType;
 
-/// The extended attribute that says who may use an inode.
+/// Name of the extended attribute that holds an inode's access ACL.
 pub const ACCESS: &[u8] = b"system.posix_acl_access";
-/// The extended attribute of a directory that its new entries inherit.
+/// Name of the extended attribute that holds a directory's default ACL, which new entries inherit.
 pub const DEFAULT: &[u8] = b"system.posix_acl_default";
-/// New entries of a directory with this bit get its group, and new directories get the bit too.
+/// The set-group-ID mode bit. New entries in a directory with this bit get the directory's group, and new
+/// subdirectories get the bit too.
 pub const SETGID: u32 = 0o2000;
 
 const VERSION: u32 = 2;
@@ -22,12 +24,13 @@ const NAMED_GROUP: u16 = 0x08;
 const MASK: u16 = 0x10;
 const OTHERS: u16 = 0x20;
 
-/// Whether an extended attribute of this name is an ACL.
+/// Returns whether the extended attribute with this name is an ACL.
 pub fn is_acl(name: &[u8]) -> bool {
     name == ACCESS || name == DEFAULT
 }
 
-/// A valid ACL. It is stored as a version of 32 bits and its entries, ordered by tag. All numbers are little-endian.
+/// A valid ACL. Stored as a 32-bit version followed by the entries, ordered by tag. All numbers are
+/// little-endian.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Acl(Vec<Entry>);
 
@@ -41,7 +44,7 @@ struct Entry {
 }
 
 impl Acl {
-    /// `None` if the bytes are not a valid ACL.
+    /// Parses an ACL. Returns `None` if the bytes are not a valid ACL.
     pub fn parse(value: &[u8]) -> Option<Acl> {
         let (entries, rest) = value.strip_prefix(&VERSION.to_le_bytes())?.as_chunks::<8>();
         let entry = |bytes: &[u8; 8]| {
@@ -59,12 +62,12 @@ impl Acl {
         unnamed == required && tags.is_sorted() && self.0.iter().all(|entry| entry.rights <= 0o7)
     }
 
-    /// Whether it says more than a mode can. Only such an access ACL is stored.
+    /// Returns whether the ACL expresses more than a mode can. An access ACL is only stored if it does.
     pub fn is_extended(&self) -> bool {
         self.0.len() > 3
     }
 
-    /// Where a mode has the rights of the entry with this tag.
+    /// Returns the position of the mode bits that correspond to the entry with this tag, if any do.
     fn shift_in_mode(&self, tag: u16) -> Option<u32> {
         match tag {
             OWNER => Some(6),
@@ -75,13 +78,13 @@ impl Acl {
         }
     }
 
-    /// `mode` with the nine bits that this ACL stands for.
+    /// Returns `mode` with its nine permission bits replaced by the bits that this ACL implies.
     pub fn applied_to(&self, mode: u32) -> u32 {
         let bits = |entry: &Entry| Some(u32::from(entry.rights) << self.shift_in_mode(entry.tag)?);
         self.0.iter().filter_map(bits).fold(mode & !0o777, |mode, bits| mode | bits)
     }
 
-    /// The value of the attribute after a `chmod` to `mode`.
+    /// Encodes the attribute value that the ACL has after a `chmod` to `mode`.
     fn encode_with(&self, mode: u32) -> Bytes {
         let mut value = VERSION.to_le_bytes().to_vec();
         for entry in &self.0 {
@@ -94,7 +97,7 @@ impl Acl {
     }
 }
 
-/// What decides who may use an inode.
+/// The attributes that determine who may access an inode.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Protection {
     pub mode: u32,
@@ -104,7 +107,8 @@ pub struct Protection {
 }
 
 impl Protection {
-    /// Whether a user with these groups has a `right`, which is one bit of a mode's three (POSIX.1e, 23.1.5).
+    /// Returns whether a user with these groups has `right`, which is the read, write or execute bit of a
+    /// mode (POSIX.1e, 23.1.5).
     pub fn allows(&self, uid: u32, groups: &[u32], right: u32) -> bool {
         if uid == self.uid {
             return self.mode >> 6 & right != 0;
@@ -123,13 +127,15 @@ impl Protection {
     }
 }
 
-/// The value that a stored extended attribute has on an inode with this mode. It differs only for an access ACL.
+/// Returns the effective value of a stored extended attribute on an inode with this mode. The value differs
+/// from `stored` only for an access ACL.
 pub fn current(name: &[u8], stored: &Bytes, mode: u32) -> Bytes {
     let acl = if name == ACCESS { Acl::parse(stored) } else { None };
     acl.map_or_else(|| stored.clone(), |acl| acl.encode_with(mode))
 }
 
-/// The access ACL `stored` without the users and groups that the default ACL of `today` no longer names. Entries that deny something stay.
+/// Returns the access ACL `stored` without the users and groups that the current default ACL, `today`, no
+/// longer names. Entries that deny a right are kept.
 pub fn without_revoked(stored: &[u8], mode: u32, today: Option<&[u8]>) -> Option<Bytes> {
     let today = today.and_then(Acl::parse).map(|acl| acl.0).unwrap_or_default();
     let of_unnamed = (mode >> 3 | mode) as u16 & 0o5;
@@ -141,7 +147,8 @@ pub fn without_revoked(stored: &[u8], mode: u32, today: Option<&[u8]>) -> Option
     Some(acl.encode_with(mode))
 }
 
-/// The mode for a copy that cannot have the access ACL `stored`. It gives no user a right that the ACL denied.
+/// Returns the mode for a copy that cannot keep the access ACL `stored`. The mode gives no user a right that
+/// the ACL denied.
 pub fn mode_without(stored: &[u8], mode: u32) -> u32 {
     let entries = Acl::parse(stored).filter(Acl::is_extended).map(|acl| acl.0).unwrap_or_default();
     let mask = (mode >> 3) & 0o7;
@@ -164,27 +171,27 @@ pub struct Parent<'a> {
     pub xattrs: &'a [(Bytes, Bytes)],
 }
 
-/// What the creator of an inode asks for.
+/// The attributes that the creator of an inode requests.
 #[derive(Debug, Clone, Copy)]
 pub struct Creation {
     pub kind: InodeType,
-    /// As open(2) and mkdir(2) take it, before the umask.
+    /// The mode as passed to open(2) or mkdir(2), before the umask is applied.
     pub mode: u32,
     /// Applies only if the directory has no default ACL.
     pub umask: u32,
     pub gid: u32,
 }
 
-/// What a new inode gets.
+/// The permissions that a new inode gets.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Permissions {
     pub mode: u32,
     pub gid: u32,
-    /// Its ACLs, ordered by name.
+    /// The inode's ACLs, ordered by name.
     pub xattrs: Vec<(Bytes, Bytes)>,
 }
 
-/// The mode, group and ACLs of a new inode, as on a local file system of Linux.
+/// Computes the mode, group and ACLs of a new inode, as a local Linux file system would.
 pub fn of_new(parent: Parent<'_>, new: Creation) -> Permissions {
     let is_directory = new.kind == InodeType::Directory;
     let gid = if parent.mode & SETGID == 0 { new.gid } else { parent.gid };

@@ -1,31 +1,31 @@
-//! `HOST:PORT`: where a daemon says that others reach it.
+//! Helpers for the `HOST:PORT` addresses that daemons advertise.
 
 use std::net::IpAddr;
 
-/// The host of an address; an IPv6 address keeps its brackets.
+/// Returns the host part of an address. An IPv6 address keeps its brackets.
 pub fn host(address: &str) -> &str {
     address.rsplit_once(':').map_or(address, |(host, _)| host)
 }
 
-/// Whether an address has a host and a port, and nothing that means something else in a URL. It has no control characters either,
-/// because messages quote it.
+/// Returns whether an address has a host and a port, and no characters with a special meaning in a URL.
+/// Control characters are rejected too, because messages quote the address.
 pub fn is_sound(address: &str) -> bool {
     let is_plain = address.bytes().all(|byte| byte.is_ascii_graphic() && !matches!(byte, b'/' | b'@'));
     let parts = address.rsplit_once(':').filter(|_| is_plain);
     parts.is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok())
 }
 
-/// The IP address that a host is written as; `None`: it is a name.
+/// Parses a host as an IP address. Returns `None` if the host is a name.
 pub fn ip(host: &str) -> Option<IpAddr> {
     host.trim_matches(['[', ']']).parse().ok()
 }
 
-/// Whether an IP address leads every host to itself, also as IPv6 writes those of IPv4.
+/// Returns whether `ip` is a loopback address, including IPv4 loopback addresses in IPv6-mapped form.
 pub fn is_loopback(ip: IpAddr) -> bool {
     ip.to_canonical().is_loopback()
 }
 
-/// Whether an address leads every host to itself, so that no other host can be reached there.
+/// Returns whether an address is `localhost` or a loopback address, at which no other host can be reached.
 pub fn is_local(address: &str) -> bool {
     let host = host(address);
     ip(host).map_or(host == "localhost", is_loopback)

@@ -1,7 +1,8 @@
-//! The limits of backups, and when they are too old.
+//! Limits for backups, and the rules for when backups are overdue.
 //!
-//! Ages go by [`pb::BackupReport::now`] and [`pb::BackupReport::stalled_ns`], never by the map's own time. That is of another clock, and
-//! it goes on in a map that is kept while its version stays.
+//! Ages are computed from [`pb::BackupReport::now`] and [`pb::BackupReport::stalled_ns`], never from the
+//! map's own time. The map's time comes from a different clock, and keeps advancing in a cached map whose
+//! version has not changed.
 
 use std::time::Duration;
 
@@ -9,54 +10,64 @@ use crate::{Time, flags, pb};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// A backup survives the loss of two disks, as files do by default.
+/// Number of disks that store each backup, so that a backup survives the loss of two disks, as files do by
+/// default.
 pub const DISK_PLACES: usize = 3;
-/// A disk that has lacked changes for this long is late. A janitor or a place that has just started gets as long.
+/// How long a disk's backup may lack changes before it counts as late. A janitor or backup place that has
+/// just started gets the same amount of time.
 pub const LATE_AFTER: Duration = Duration::from_secs(300);
-/// After this time garbage no longer waits for the disks' backups (BK-2).
+/// How long garbage waits for the backups on disks before it is erased anyway (BK-2).
 pub const OVERDUE_AFTER: Duration = HOUR;
-/// The longest hold of a drill. It ends before garbage stops waiting.
+/// Maximum time for which a restore drill can hold a backup. Shorter than `OVERDUE_AFTER`, so the hold ends
+/// before garbage stops waiting.
 pub const HOLD_MAX: Duration = Duration::from_secs(50 * 60);
-/// For how long a bucket keeps a cut, unless people choose a time from `KEEP_MIN` to `KEEP_MAX`.
+/// How long a bucket keeps a cut (a backup instant) by default. An admin can choose a time from `KEEP_MIN` to
+/// `KEEP_MAX`.
 pub const KEEP_DEFAULT: Duration = HOUR.saturating_mul(7 * 24);
 pub const KEEP_MIN: Duration = HOUR;
-/// A writer has all manifests of its place in memory, one for each day.
+/// Maximum time for which a bucket keeps a cut. Limited because a writer keeps all manifests of its place in
+/// memory, one for each day.
 pub const KEEP_MAX: Duration = HOUR.saturating_mul(366 * 24);
 
-/// Whether the janitor may choose it as one of the [`DISK_PLACES`].
+/// Returns whether the janitor may choose `disk` as one of the [`DISK_PLACES`].
 pub fn takes_backups(disk: &pb::BlockServiceInfo) -> bool {
     flags::writable(disk.flags) && !flags::is_bucket(disk.flags) && !disk.read_only
 }
 
-/// What the chosen janitor has last reported. `None`: no janitor has, or the cluster's level has no backups.
+/// Returns the chosen janitor's last backup report. Returns `None` if no janitor has reported, or if the
+/// cluster's level does not support backups.
 pub fn report(map: &pb::ClusterMapReply) -> Option<&pb::BackupReport> {
     map.backup_settings.as_ref()?;
     map.janitor.as_ref()?.backups.as_ref()
 }
 
-/// The garbage that may go whatever the backups have: that on disks, after [`OVERDUE_AFTER`]. Otherwise a cluster whose backups fail
-/// could never free space.
+/// Returns the horizon for garbage that may be erased regardless of the state of the backups: garbage on
+/// disks that is older than [`OVERDUE_AFTER`]. Without this, a cluster whose backups fail could never free
+/// space.
 pub fn horizon_without_promises(now: Time) -> pb::GarbageHorizon {
     pb::GarbageHorizon { disks: now.0.saturating_sub(OVERDUE_AFTER.as_nanos() as u64), buckets: 0 }
 }
 
-/// Whether no disk has got a backup for [`OVERDUE_AFTER`]. Balancing and restriping must stop then, because the blocks that they give
-/// up are erased although the last backup names them.
+/// Returns whether no disk has received a backup for [`OVERDUE_AFTER`]. Balancing and restriping must then
+/// stop, because the blocks that they release are erased even though the last backup refers to them.
 pub fn are_overdue(map: &pb::ClusterMapReply) -> bool {
     let (Some(settings), Some(report)) = (&map.backup_settings, report(map)) else { return false };
     let stalled = Duration::from_nanos(report.stalled_ns);
     let newest = report.newest_on_disks(settings);
-    // The registry counts from the start of the janitor, or from its own. The places remember more.
+    // The registry measures the stall only since the janitor's start or its own start. The backup places' own
+    // timestamps reach back further.
     let is_old = !newest.is_unset() && Time(report.now).since(newest) >= OVERDUE_AFTER;
     stalled >= OVERDUE_AFTER || stalled >= LATE_AFTER && is_old
 }
 
-/// Whether the cluster was restored, and no admin has resumed collection since. Missing disks may still come back (RG-39).
+/// Returns whether the cluster was restored and no admin has resumed collection since. Missing disks may
+/// still come back (RG-39).
 pub fn awaits_review(map: &pb::ClusterMapReply) -> bool {
     map.backup_settings.as_ref().is_some_and(|settings| settings.unreviewed.is_some())
 }
 
-/// Whether disks have backups, and the janitor has not compared any with the cluster since its start.
+/// Returns whether disks hold backups that the janitor has not yet compared with the cluster since it
+/// started.
 pub fn are_unchecked(map: &pb::ClusterMapReply) -> bool {
     let has_ended = |report: &pb::BackupReport| {
         Duration::from_nanos(report.stalled_ns) >= LATE_AFTER
@@ -67,34 +78,36 @@ pub fn are_unchecked(map: &pb::ClusterMapReply) -> bool {
         && !report(map).is_some_and(has_ended)
 }
 
-/// Whether the cluster is of `restore --read-only` (BK-9).
+/// Returns whether the cluster was created by `restore --read-only` (BK-9).
 pub fn is_read_only(map: &pb::ClusterMapReply) -> bool {
     map.backup_settings.as_ref().is_some_and(|settings| settings.is_read_only)
 }
 
-/// Why such a cluster refuses a change.
+/// The error message with which a read-only restore rejects a change.
 pub const READ_ONLY: &str = "permission denied: this cluster is a read-only restore";
 
 impl pb::BackupSettings {
-    /// Backups of other lines up to this cut are no news to the registry.
+    /// Returns the cut up to which the registry has already accounted for backups from other lineages.
     pub fn known_until(&self) -> Time {
         let restored = self.unreviewed.map_or(0, |restore| restore.cut);
         Time(self.superseded_until.max(restored).max(self.newer.map_or(0, |newer| newer.cut)))
     }
 
-    /// The newer backup, unless a restore has knowingly passed over it. Giving it up needs a consent of its own.
+    /// Returns the newer backup, unless a restore deliberately skipped it. Discarding that backup requires a
+    /// separate confirmation.
     pub fn unexpected_newer(&self) -> Option<pb::NewerBackup> {
         self.newer.filter(|_| self.unreviewed.is_none_or(|restore| restore.has_missed_newer))
     }
 
-    /// Whether this block service is the bucket that is a place.
+    /// Returns whether this block service is the bucket that stores backups.
     pub fn has_bucket(&self, block_service: u64) -> bool {
         self.bucket.as_ref().is_some_and(|bucket| bucket.block_service == block_service)
     }
 }
 
 impl pb::BackupReport {
-    /// The latest instant up to which some disk has all changes. Unset: none has a backup.
+    /// Returns the latest instant up to which some disk has all changes. The time is unset if no disk has a
+    /// backup.
     pub fn newest_on_disks(&self, settings: &pb::BackupSettings) -> Time {
         let disks = self.places.iter().filter(|place| !settings.has_bucket(place.block_service));
         disks.map(pb::BackupPlace::has_all_until).max().unwrap_or(Time::ZERO)
@@ -102,7 +115,8 @@ impl pb::BackupReport {
 }
 
 impl pb::BackupPlace {
-    /// The instant up to which it is known to have all changes. Unset: it has no backup.
+    /// Returns the instant up to which this place is known to have all changes. The time is unset if the
+    /// place has no backup.
     pub fn has_all_until(&self) -> Time {
         Time(self.current_at.max(self.cut))
     }

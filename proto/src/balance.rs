@@ -1,21 +1,24 @@
-//! Where new directories go: to their parent's shard, as a rule, so that one shard does alone what is done in a tree.
+//! Chooses the shard for a new directory. Usually this is the parent's shard, so that a single shard can
+//! handle the operations within a tree.
 //!
-//! A shard that has enough gets no new trees ([`has_enough`]), and below some directories each new one goes to the next shard
-//! ([`SPREAD`]). The leader of the parent's shard knows its own weight and the mean of all, and says whether a directory
-//! stays. If it does not, the coordinator says where it goes ([`Balance`]). An old answer costs time, and nothing else.
+//! A shard that is full enough gets no new trees ([`has_enough`]), and the subdirectories of some directories
+//! are distributed round-robin ([`SPREAD`]). The leader of the parent's shard knows its own weight and the
+//! mean weight of all shards, and decides whether a new directory stays. Otherwise the coordinator chooses
+//! the shard ([`Balance`]). A decision based on stale data only costs time.
 
 use crate::limits::{SHARDS, SKIPPED_NUMBERS};
 use crate::{InodeId, ShardId, pb};
 
-/// The extended attribute of a directory whose directories go to all shards in turn. They do not inherit it, and copies do not
-/// have it. The root does the same without it.
+/// Name of the extended attribute that distributes a directory's subdirectories over all shards round-robin.
+/// Subdirectories do not inherit the attribute, and copies do not get it. The root behaves this way without
+/// the attribute.
 pub const SPREAD: &[u8] = b"eggs.spread";
-/// The weight that a shard may have however little the others have.
+/// The weight that a shard may always reach, however light the other shards are.
 const ROOM: u64 = 49_152;
-/// So many files and symlinks weigh as much as one directory.
+/// Number of files and symlinks that weigh as much as one directory.
 const FILES: u64 = 16;
 
-/// What a shard has, by its counters. What was deleted counts until it is purged or collected.
+/// Computes a shard's weight from its counters. Deleted inodes count until they are purged or collected.
 pub fn weight(meta: &pb::ShardMetaRow) -> u64 {
     let made = |next: u64| next.saturating_sub(1) % SKIPPED_NUMBERS;
     let directories = made(meta.next_directory).saturating_sub(meta.gone_directories);
@@ -23,7 +26,7 @@ pub fn weight(meta: &pb::ShardMetaRow) -> u64 {
     directories + files.saturating_sub(meta.gone_files) / FILES
 }
 
-/// The mean weight of all shards whose leader is known.
+/// Returns the mean weight of all shards whose leader is known.
 pub fn mean(map: &pb::ClusterMapReply) -> u64 {
     let known = shards(map).filter(|(_, place)| place.leader != 0);
     let (count, sum) =
@@ -31,13 +34,13 @@ pub fn mean(map: &pb::ClusterMapReply) -> u64 {
     sum.checked_div(count).unwrap_or(0)
 }
 
-/// The shards that can take a directory.
+/// Returns the shards that can accept a directory.
 fn shards(map: &pb::ClusterMapReply) -> impl Iterator<Item = (ShardId, &pb::GroupPlace)> {
     let alive = map.groups.iter().filter(|place| place.alive);
     alive.filter_map(|place| Some((ShardId::try_from(place.group).ok()?, place)))
 }
 
-/// Whether a shard takes no new trees any more.
+/// Returns whether a shard is too heavy to accept new trees.
 pub fn has_enough(weight: u64, mean: u64) -> bool {
     weight > most(mean)
 }
@@ -46,10 +49,10 @@ fn most(mean: u64) -> u64 {
     ROOM.max(mean.saturating_add(mean / 5))
 }
 
-/// What the coordinator knows of the shards that can take a directory.
+/// The coordinator's view of the shards that can accept a directory.
 #[derive(Debug, Clone, Default)]
 pub struct Balance {
-    /// By the number of the shard.
+    /// The weights, indexed by shard number.
     weights: Vec<Option<u64>>,
     mean: u64,
 }
@@ -64,7 +67,7 @@ impl Balance {
         balance
     }
 
-    /// Notes directories that the map does not have yet.
+    /// Accounts for new directories that the map does not include yet.
     pub fn add(&mut self, shard: ShardId, directories: u64) {
         if let Some(Some(weight)) = self.weights.get_mut(usize::from(shard.0)) {
             *weight = weight.saturating_add(directories);
@@ -79,14 +82,16 @@ impl Balance {
         ShardId::all().filter_map(|shard| Some((shard, self.weight(shard)?)))
     }
 
-    /// The shard for a new directory; `None`: no shard can take one now. `turn` is another from call to call.
+    /// Chooses the shard for a new directory. Returns `None` if no shard can accept a directory now. `turn`
+    /// must differ from call to call.
     pub fn choose(&self, parent: InodeId, placing: pb::Placing, turn: u64) -> Option<ShardId> {
         if parent == InodeId::ROOT || placing == pb::Placing::Spreads {
             return self.in_turn(turn);
         }
         self.alive().next()?;
         let here = parent.shard();
-        // One that is not known here is down, and then the name in the parent has to wait for it anyway.
+        // A parent shard with no known weight is down, and then the new entry in the parent has to wait for
+        // that shard anyway.
         let has_room = self.weight(here).is_none_or(|weight| !has_enough(weight, self.mean));
         if has_room && placing != pb::Placing::Leaves {
             return Some(here);
@@ -94,7 +99,8 @@ impl Balance {
         self.elsewhere(here)
     }
 
-    /// The next shard, or the one that is half-way round from it, if that is lighter.
+    /// Returns the next shard in round-robin order, or the shard halfway around the ring from it if that
+    /// shard is lighter.
     fn in_turn(&self, turn: u64) -> Option<ShardId> {
         let alive: Vec<(ShardId, u64)> = self.alive().collect();
         let at = |turn: u64| {
@@ -106,10 +112,10 @@ impl Balance {
         Some(if its_weight < weight { *half_way } else { *next })
     }
 
-    /// A shard with room for what will come below the directory. All that leave one shard look in the same order, so that
-    /// siblings stay together.
+    /// Finds another shard with capacity for the tree that will grow below the new directory. All directories
+    /// that leave the same shard search in the same order, so that siblings stay together.
     fn elsewhere(&self, here: ShardId) -> Option<ShardId> {
-        // With an odd step every shard is met once.
+        // An odd step visits every shard exactly once.
         let step = here.0.wrapping_mul(2).wrapping_add(1);
         let mut order = (1..=u8::MAX).map(|n| ShardId(here.0.wrapping_add(n.wrapping_mul(step))));
         let most = most(self.mean) / 5 * 4;

@@ -1,16 +1,18 @@
 //! Converts between the cluster's instants and dates (ADR 0085).
 //!
-//! They are the same unless a wrong clock has moved the instants ahead, which never go back. After a *correction* they run at nine tenths
-//! of their speed, until the dates have caught up.
+//! Instants equal dates unless a wrong clock has pushed the instants ahead, because instants never go
+//! backwards. After a *correction*, instants advance at nine tenths of normal speed until the dates have
+//! caught up.
 
 use crate::limits::CLOCK_AHEAD_MAX;
 use crate::{Time, pb};
 
-/// Older corrections are forgotten, and the instants after them are then shown as they are.
+/// Maximum number of corrections kept. Older corrections are dropped, and the instants after them are then
+/// shown uncorrected.
 const CORRECTIONS_MAX: usize = 16;
 
 impl pb::Calendar {
-    /// Records that the date was right at this instant.
+    /// Records that `date` was the correct date at `instant`.
     pub fn confirm(&mut self, instant: Time, date: Time) {
         let confirmed = pb::DatedInstant { instant: instant.0, date: date.0 };
         self.confirmed = Some(confirmed);
@@ -22,12 +24,12 @@ impl pb::Calendar {
         }
     }
 
-    /// Locks end by this date, which is not ahead even if the clocks are.
+    /// Returns the date against which locks expire. This date is never ahead, even if the clocks are.
     pub fn lock_date(&self, date: Time) -> Time {
         Time(date.0.saturating_sub(self.unconfirmed_ns))
     }
 
-    /// The cluster's instant at a date.
+    /// Returns the cluster's instant at a date.
     pub fn instant(&self, date: Time) -> Time {
         let Some(last) = self.corrections.iter().rfind(|correction| correction.date <= date.0) else {
             return date;
@@ -36,7 +38,8 @@ impl pb::Calendar {
         date.max(Time(last.instant.saturating_add(elapsed - elapsed / 10)))
     }
 
-    /// The date of an instant. One that a wrong clock has given gets the date of its correction.
+    /// Returns the date of an instant. An instant that came from a wrong clock maps to the date of its
+    /// correction.
     pub fn date(&self, instant: Time) -> Time {
         let latest = |correction: &pb::DatedInstant| {
             let elapsed = instant.0.saturating_sub(correction.instant);

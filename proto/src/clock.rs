@@ -1,7 +1,8 @@
-//! The clock of a store, which does not follow a leap of its host's clock (ADR 0085).
+//! A store's clock, which does not follow jumps of the host's clock (ADR 0085).
 //!
-//! There are three times. The *wall* is what the host says. The *date* is what the store believes: the wall, or after a leap what a steady
-//! clock has counted since. An *instant* orders changes, and is the date unless the [calendar](crate::calendar) has a correction.
+//! There are three kinds of time. The *wall* time is what the host reports. The *date* is the time that the
+//! store trusts: normally the wall time, but after a jump it is advanced by a monotonic clock instead. An
+//! *instant* orders changes, and equals the date unless the [calendar](crate::calendar) has a correction.
 
 use std::time::Duration;
 
@@ -9,39 +10,46 @@ use crate::limits::CLOCK_AHEAD_MAX;
 use crate::time::HybridClock;
 use crate::{Time, pb};
 
-/// A longer step of the wall is a leap.
+/// The largest step of the wall clock that does not count as a jump.
 pub const STEP_MAX: Duration = CLOCK_AHEAD_MAX;
-/// A host may have been off or asleep for this long. A longer time must be confirmed by a time service, other hosts or an admin.
+/// The longest time for which a host may have been off or asleep without confirmation. A longer time must be
+/// confirmed by a time service, other hosts or an admin.
 pub const GAP_MAX: Duration = Duration::from_secs(15 * 24 * 3600);
-/// A time service can confirm that a host was off for this long. The limit guards against a faulty service that reports the wrong year.
+/// The longest downtime that a time service can confirm. The limit guards against a faulty service that
+/// reports the wrong year.
 pub const SYNCHRONIZED_GAP_MAX: Duration = Duration::from_secs(360 * 24 * 3600);
-/// A wrong clock is usually corrected within this time. Until then a gap or a leap ends no deadline.
+/// The time within which a wrong clock is usually corrected. Until it has passed, a gap or a clock jump does
+/// not expire any deadline.
 pub const SETTLING: Duration = Duration::from_secs(300);
-/// Instants that are further ahead of the date stand still because of a wrong clock. No client can push them that far.
+/// How far instants may be ahead of the date before they count as stalled by a wrong clock. No client can
+/// push them that far.
 pub const LEAD_MAX: Duration = CLOCK_AHEAD_MAX.saturating_mul(2);
-/// A shorter gap is a restart.
+/// The longest downtime that counts as an ordinary restart rather than a gap.
 const RESTART_MAX: Duration = Duration::from_secs(600);
 
 /// The host's clocks at one moment.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Reading {
     pub wall: Time,
-    /// Since any beginning. Nobody can set it, and it counts the time that the host sleeps.
+    /// Monotonic time since an arbitrary origin. This clock cannot be set, and includes the time that the
+    /// host sleeps.
     pub steady: Duration,
 }
 
-/// All methods speak of the moment of the last [`GuardedClock::read`].
+/// A clock that guards against jumps of the host's wall clock. All methods refer to the moment of the last
+/// [`GuardedClock::read`].
 #[derive(Debug, Clone, Default)]
 pub struct GuardedClock {
     last: Reading,
     date: Time,
-    /// The wall has not been plausible since the start, so the time that the store was off is not known yet.
+    /// The wall clock has not been plausible since the store started, so the length of the downtime is not
+    /// known yet.
     is_adrift: bool,
-    /// The part of the date that only the wall at a start vouches for.
+    /// The part of the date that is supported only by the wall clock at startup.
     gap: Duration,
-    /// By the steady clock.
+    /// When `gap` may be cleared, on the monotonic clock.
     gap_ends_at: Duration,
-    /// The registry has answered a report since the gap began, so locks can go on waiting for it.
+    /// The registry has replied to a report since the gap began, so it can keep delaying locks for the gap.
     is_gap_reported: bool,
     calendar: pb::Calendar,
     instants: HybridClock,
@@ -58,7 +66,8 @@ fn nanos(time: Duration) -> u64 {
 }
 
 impl GuardedClock {
-    /// `note` is from the last run. A store without one believes its host.
+    /// Starts the clock from the `note` saved by the previous run. A store without a note trusts its host's
+    /// clock.
     pub fn start(note: Option<pb::ClockNote>, now: Reading) -> GuardedClock {
         let note = note.unwrap_or(pb::ClockNote { date: now.wall.0, ..Default::default() });
         let mut clock = GuardedClock {
@@ -74,19 +83,21 @@ impl GuardedClock {
         clock
     }
 
-    /// Moves on to a later moment.
+    /// Advances the clock to a later reading.
     pub fn read(&mut self, now: Reading) -> &mut GuardedClock {
         self.advance(now, GAP_MAX)
     }
 
-    /// Whether the store started after a long gap that a time service could confirm. A leap of a running host never qualifies, because
-    /// the steady clock disproves it. Neither does a long sleep, because the kernel may still report the synchronization from before it.
+    /// Returns whether the store started after a long gap that a time service could confirm. A clock jump on
+    /// a running host never qualifies, because the monotonic clock disproves it. Neither does a long sleep,
+    /// because the kernel may still report the synchronization from before the sleep.
     pub fn awaits_time_service(&self) -> bool {
         let ahead = self.last.wall.since(self.date);
         self.is_adrift && ahead > GAP_MAX && ahead <= SYNCHRONIZED_GAP_MAX
     }
 
-    /// Like [`GuardedClock::read`], for a reading that was taken after the kernel reported its clock as synchronized.
+    /// Like [`GuardedClock::read`], for a reading that was taken after the kernel reported its clock as
+    /// synchronized.
     pub fn read_synchronized(&mut self, now: Reading) -> &mut GuardedClock {
         self.advance(now, SYNCHRONIZED_GAP_MAX)
     }
@@ -101,7 +112,7 @@ impl GuardedClock {
         let ahead = now.wall.since(self.date);
         let was_off = self.is_adrift && !ahead.is_zero() && ahead <= gap_max;
         if was_off && ahead > RESTART_MAX {
-            // An earlier gap has settled meanwhile.
+            // Overwrite any earlier gap, which has settled in the meantime.
             self.gap = ahead;
             self.is_gap_reported = false;
             self.gap_ends_at = now.steady + SETTLING;
@@ -120,36 +131,38 @@ impl GuardedClock {
         self.date
     }
 
-    /// An instant after all that were given or observed.
+    /// Returns an instant later than every instant issued or observed so far.
     pub fn now(&mut self) -> Time {
         self.instants.now(self.instant_of_date())
     }
 
-    /// As [`GuardedClock::deadline_date`], for locks.
+    /// Like [`GuardedClock::deadline_date`], but for locks.
     pub fn lock_date(&self, instant: Time) -> Option<Time> {
         let date = self.calendar.lock_date(self.deadline_date(instant).unwrap_or(instant));
         (date != instant).then_some(date.max(Time(1)))
     }
 
-    /// The date by which deadlines end at `instant`. `None`: the instant is that date.
+    /// Returns the date against which deadlines expire at `instant`, or `None` if the instant itself is that
+    /// date.
     pub fn deadline_date(&self, instant: Time) -> Option<Time> {
         let sure = self.date.saturating_sub(self.gap);
         (instant.since(sure) > CLOCK_AHEAD_MAX).then_some(sure.max(Time(1)))
     }
 
-    /// As [`HybridClock::observe`]. While instants stand still, those just after them are believed, so that backups go on.
+    /// Like [`HybridClock::observe`]. While instants are stalled, times shortly after them are accepted, so
+    /// that backups can continue.
     pub fn observe(&mut self, seen: Time) -> bool {
         let present = if self.lead() > LEAD_MAX { self.now() } else { self.instant_of_date() };
         self.instants.observe(seen, present)
     }
 
-    /// Takes in the instant of a log's entry, however far it is ahead.
+    /// Advances the clock to the instant of a log entry, however far ahead that is.
     pub fn raise(&mut self, logged: Time) {
         self.logged = self.logged.max(logged);
         self.instants.observe(logged, logged);
     }
 
-    /// For how long instants will stand still.
+    /// Returns how far instants are ahead of the date, which is how long they will stay stalled.
     pub fn lead(&self) -> Duration {
         self.instants.lead(self.instant_of_date())
     }
@@ -170,7 +183,8 @@ impl GuardedClock {
         }
     }
 
-    /// On the registry's leader: answers the report of a store. `calendar` is that of the registry's rows.
+    /// Builds the registry leader's reply to a store's clock report. `calendar` is the calendar stored in the
+    /// registry.
     pub fn answer(&mut self, report: &pb::ClockReport, calendar: Option<&pb::Calendar>) -> pb::ClusterClock {
         self.raise(Time(report.logged));
         self.learn(calendar);
@@ -178,8 +192,8 @@ impl GuardedClock {
         pb::ClusterClock { date: self.date.0, gap_ns: nanos(self.gap), logged: self.logged.0, calendar }
     }
 
-    /// Takes in the registry's answer, which is at most `age` old. A store that believes its own host keeps its date, so a wrong clock
-    /// of the registry's leader does not spread.
+    /// Applies the registry's reply, which is at most `age` old. A store that trusts its own host's clock
+    /// keeps its date, so a wrong clock on the registry's leader does not spread.
     pub fn follow(&mut self, cluster: &pb::ClusterClock, age: Duration) {
         if !std::mem::replace(&mut self.is_gap_reported, true) {
             self.gap_ends_at = self.gap_ends_at.max(self.last.steady + SETTLING / 10);
@@ -198,7 +212,7 @@ impl GuardedClock {
         }
     }
 
-    /// Follows a confirmation that is new to this store.
+    /// Applies a clock confirmation that this store has not seen yet.
     fn learn(&mut self, calendar: Option<&pb::Calendar>) {
         let known = self.calendar.confirmed.unwrap_or_default();
         let Some(calendar) = calendar else { return };
@@ -218,7 +232,7 @@ impl GuardedClock {
         let goes_back = self.date.since(date) > STEP_MAX;
         self.date = date;
         if goes_back && self.lead() > CLOCK_AHEAD_MAX {
-            // As after a restart: instants of a wrong clock that no log has are forgotten.
+            // Discard the instants from the wrong clock that are not in any log, as a restart would.
             self.instants = HybridClock::default();
             self.raise(self.logged);
         }

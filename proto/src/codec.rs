@@ -1,7 +1,8 @@
-//! Encodes and decodes the requests and replies of gRPC.
+//! Encodes and decodes gRPC requests and replies.
 //!
-//! `tonic_prost::ProstCodec` makes the same bytes with the same settings for buffers. But its code is generic, so each crate with a
-//! client or a server would compile the code of its messages again. The methods of [`Sent`] are compiled once, in this crate.
+//! `tonic_prost::ProstCodec` produces the same bytes with the same buffer settings. However, it is generic,
+//! so every crate with a client or a server would compile the code for its messages again. The methods of
+//! [`Sent`] are compiled only once, in this crate.
 
 use std::marker::PhantomData;
 
@@ -53,7 +54,8 @@ sent! {
     BackupFilesRequest BackupFilesReply
 }
 
-/// Encodes messages `E` and decodes messages `D`. Those are requests and replies in a client, and replies and requests in a server.
+/// A codec that encodes messages of type `E` and decodes messages of type `D`. A client encodes requests and
+/// decodes replies, and a server does the reverse.
 #[derive(Debug)]
 pub struct MessageCodec<E, D>(PhantomData<fn(E) -> D>);
 
@@ -92,7 +94,7 @@ impl<E: Sent, D: Sent> Decoder for MessageCodec<E, D> {
     type Error = Status;
 
     fn decode(&mut self, from: &mut DecodeBuf<'_>) -> Result<Option<D>, Status> {
-        // This copies nothing: the message shares the buffer of the transport.
+        // No bytes are copied, because the message shares the transport's buffer.
         let bytes = from.copy_to_bytes(from.remaining());
         D::read(bytes).map(Some).map_err(|error| Status::internal(error.to_string()))
     }
@@ -123,7 +125,7 @@ mod tests {
         let Poll::Ready(Ok(Some(message))) = message else { panic!("the request did not arrive") };
         assert_eq!(message, request);
         for block in &message.blocks {
-            // Between the fields are the tag and the length of the second one.
+            // The two fields are separated only by the second field's tag and length.
             assert_eq!(block.certificate.as_ptr_range().end.wrapping_add(2), block.data.as_ptr());
         }
     }

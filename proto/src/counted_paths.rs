@@ -1,4 +1,5 @@
-//! A count of things with the paths of a few, so that a report about any number of them has a bounded size.
+//! A count of items together with a few of their paths, which keeps a report small however many items it
+//! covers.
 
 use std::fmt;
 
@@ -6,10 +7,10 @@ use crate::names::mount_text;
 use crate::pb::CountedPaths;
 
 impl CountedPaths {
-    /// Further paths are only counted.
+    /// Maximum number of paths kept. Further paths are only counted.
     pub const PATHS_MAX: usize = 10;
 
-    /// Counts a path. It is kept as [`mount_text`] shortens it, if there is room.
+    /// Counts a path. If the list is not full, also stores the path, shortened by [`mount_text`].
     pub fn insert(&mut self, path: &[u8]) {
         self.count = self.count.saturating_add(1);
         if self.paths.len() < Self::PATHS_MAX {
@@ -18,7 +19,7 @@ impl CountedPaths {
         }
     }
 
-    /// Takes back a path that was counted.
+    /// Removes a path that was counted.
     pub fn remove(&mut self, path: &[u8]) {
         self.count = self.count.saturating_sub(1);
         if let Ok(place) = self.paths.binary_search(&mount_text(path)) {
@@ -26,12 +27,12 @@ impl CountedPaths {
         }
     }
 
-    /// Whether it counts things, but names none of them any more.
+    /// Returns whether the count is non-zero although no paths are stored any more.
     pub fn lacks_paths(&self) -> bool {
         self.count > 0 && self.paths.is_empty()
     }
 
-    /// `None` if there are no paths.
+    /// Counts all of `paths`. Returns `None` if there are no paths.
     pub fn of(paths: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Option<CountedPaths> {
         let mut counted = CountedPaths::default();
         for path in paths {
@@ -41,7 +42,7 @@ impl CountedPaths {
     }
 }
 
-/// As in `/a, /b and 3 more`.
+/// Formats the paths like `/a, /b and 3 more`.
 impl fmt::Display for CountedPaths {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.paths.join(", "))?;

@@ -1,46 +1,48 @@
-//! A cluster in doubt destroys nothing (RG-43, ADR 0085). This is the one table of what waits, and why.
+//! Suspends destructive work while the cluster's state is in doubt (RG-43, ADR 0085). This module is the only
+//! place that defines which work waits, and why.
 
 use std::fmt;
 
 use crate::text::{period, utc_minute};
 use crate::{Time, pb};
 
-/// With this command, an admin says that the clocks are right.
+/// The command with which an admin confirms that the clocks are correct.
 pub const TRUST_CLOCK: &str = "eggsctl gc run --trust-clock";
 
-/// A reason to believe that the cluster would destroy what people still need.
+/// A reason to suspect that destructive work would remove data that users still need.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Doubt {
-    /// The clocks of most hosts have leapt by so many seconds.
+    /// The clocks of most hosts have jumped by the given number of seconds.
     Leap(i64),
-    /// The cluster's time is so many seconds ahead of the clocks.
+    /// The cluster's time is ahead of the clocks by the given number of seconds.
     Lead(u64),
-    /// A place has a backup with changes that the cluster lacks.
+    /// A backup place holds a backup with changes that the cluster lacks.
     NewerBackup(pb::NewerBackup),
     Copy,
-    /// Nobody has reviewed the restore of this cut.
+    /// The cluster was restored from the backup of this instant, and no admin has reviewed the restore.
     Restored(Time),
-    /// The cluster has just started after so many seconds. This ends by itself.
+    /// The cluster has just started after being off for the given number of seconds. This doubt clears
+    /// automatically.
     Gap(u64),
     /// The registry does not know yet whether there is a doubt.
     Unknown,
-    /// `eggsctl gc pause`.
+    /// An admin has run `eggsctl gc pause`.
     Paused,
 }
 
 /// Work that cannot be undone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Destruction {
-    /// Of history, and of files that expire.
+    /// Collecting history and expired files.
     Collection,
-    /// Of backups.
+    /// Deleting old backups.
     Thinning,
-    /// Of blocks that no file needs.
+    /// Erasing blocks that no file needs.
     Erasure,
-    /// Exports delete and overwrite objects.
+    /// Exporting, which deletes and overwrites objects.
     Export,
     Purge,
-    /// Of a disk that is away.
+    /// Writing off a disk that is offline.
     GivingUp,
 }
 
@@ -49,9 +51,9 @@ impl Doubt {
         use Destruction::{Collection, GivingUp, Purge, Thinning};
         match self {
             Doubt::NewerBackup(_) | Doubt::Restored(_) => true,
-            // Repair must not wait for these.
+            // These doubts must not delay repair.
             Doubt::Leap(_) | Doubt::Lead(_) | Doubt::Copy => work != GivingUp,
-            // This ends within a heartbeat, so it refuses nobody.
+            // This doubt clears within one heartbeat, so it does not cause requests to be rejected.
             Doubt::Unknown => !matches!(work, Purge | GivingUp),
             Doubt::Gap(_) | Doubt::Paused => matches!(work, Collection | Thinning),
         }
@@ -61,7 +63,7 @@ impl Doubt {
         matches!(self, Doubt::Leap(_) | Doubt::Lead(_) | Doubt::Gap(_))
     }
 
-    /// The command that ends it.
+    /// Returns the command that clears this doubt.
     pub fn command(self) -> &'static str {
         match self {
             Doubt::NewerBackup(_) => "eggsctl gc run --discard-newer",
@@ -71,7 +73,7 @@ impl Doubt {
     }
 }
 
-/// What was seen, for people.
+/// Formats a human-readable description of the doubt.
 impl fmt::Display for Doubt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
@@ -93,19 +95,20 @@ impl fmt::Display for Doubt {
     }
 }
 
-/// As in `3 hours back`.
+/// Formats a clock jump, for example `3 hours back`.
 pub fn leap_text(seconds: i64) -> String {
     format!("{} {}", period(seconds.unsigned_abs()), if seconds < 0 { "back" } else { "ahead" })
 }
 
-/// For people: that locks wait for [unconfirmed time](pb::Calendar::lock_date). Nothing else does, so this is not a doubt.
+/// Returns a human-readable notice if locks are extended by [unconfirmed time](pb::Calendar::lock_date). Only
+/// locks are affected, so this is not a doubt.
 pub fn late_locks(map: &pb::ClusterMapReply) -> Option<String> {
     let minutes = map.calendar.as_ref()?.unconfirmed_ns.div_ceil(60_000_000_000);
     (minutes > 0)
         .then(|| format!("locks end {} late, because the clocks may be that far ahead", period(60 * minutes)))
 }
 
-/// All doubts of a cluster, the gravest first. A pause is listed only if there is no other.
+/// Returns all of a cluster's doubts, most serious first. A pause is listed only if there is no other doubt.
 pub fn all(map: &pb::ClusterMapReply) -> Vec<Doubt> {
     let seen = map.doubts.unwrap_or_default();
     let backups = map.backup_settings.as_ref();
@@ -126,7 +129,7 @@ pub fn all(map: &pb::ClusterMapReply) -> Vec<Doubt> {
 }
 
 impl Destruction {
-    /// The gravest doubt that stops it.
+    /// Returns the most serious doubt that stops this work.
     pub fn stopped_by(self, map: &pb::ClusterMapReply) -> Option<Doubt> {
         all(map).into_iter().find(|doubt| doubt.stops(self))
     }

@@ -1,34 +1,35 @@
-//! What each service refuses, and whether asking again can help.
+//! The errors that each service returns, and whether a retry can help.
 //!
-//! One enum per service. On the wire an error is a [`pb::Error`](crate::pb::Error): a code (stable,
-//! listed here) and a message for people. A code this build does not know decodes as `Internal`
-//! with the code in the message.
+//! Each service has its own enum. On the wire, an error is a [`pb::Error`](crate::pb::Error) with a stable
+//! code (listed here) and a human-readable message. A code that this build does not know decodes as
+//! `Internal`, with the code in the message.
 
 use crate::pb::{self, ErrorCause};
 
 /// Whether the same request can succeed later.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Retry {
-    /// The answer will be the same.
+    /// A retry would get the same error.
     Never,
-    /// Ask again, after a pause.
+    /// Retry after a pause.
     Later,
-    /// Ask again elsewhere: refresh the cluster map first.
+    /// Refresh the cluster map, then retry at another host.
     Elsewhere,
 }
 
-/// What the error enums have in common.
+/// Behavior shared by the error enums of all services.
 pub trait ServiceError: Copy + std::fmt::Display {
     fn code(self) -> u32;
     fn from_code(code: u32) -> Option<Self>;
     fn retry(self) -> Retry;
 
-    /// A wire error; `what` is what failed on what.
+    /// Builds a wire error whose message starts with `what`, which describes the failed operation and its
+    /// object.
     fn with(self, what: impl std::fmt::Display) -> pb::Error {
         pb::Error { message: format!("{what}: {self}"), ..self.bare() }
     }
 
-    /// A wire error with nothing to add.
+    /// Builds a wire error without additional context.
     fn bare(self) -> pb::Error {
         pb::Error { code: self.code(), message: self.to_string(), ..pb::Error::default() }
     }
@@ -70,22 +71,22 @@ macro_rules! service_error {
 }
 
 service_error! {
-    /// What a metadata shard refuses.
+    /// Errors returned by a metadata shard.
     ShardError {
-        /// A bug, or bytes that make no sense in a stored row.
+        /// A bug, or a stored row that cannot be decoded.
         Internal = 1, Never, "internal error";
-        /// The request is not one: missing or contradictory fields.
+        /// The request is invalid, because fields are missing or contradict each other.
         Malformed = 2, Never, "invalid argument";
         UnsupportedVersion = 3, Never, "protocol version not supported";
         /// The request names another cluster.
         WrongCluster = 4, Never, "request is for another cluster";
         /// The cluster secret is missing or wrong.
         Unauthorized = 5, Never, "permission denied: the cluster secret is required";
-        /// This host does not lead that shard.
+        /// This host does not lead the requested shard.
         NotLeader = 6, Elsewhere, "this host does not lead the shard";
         /// Queues are full, or the daemon is starting or stopping.
         Busy = 7, Later, "resource temporarily unavailable";
-        /// An older sequence of a session that has gone on.
+        /// The request's sequence number is older than the session's latest sequence number.
         StaleSession = 8, Never, "a later request of this session was already answered";
         /// The sender's clock is too far ahead.
         ClockAhead = 9, Never, "the sender's clock is too far ahead";
@@ -97,38 +98,39 @@ service_error! {
         InvalidName = 25, Never, "invalid name";
         NameTooLong = 26, Never, "file name too long";
         TooLarge = 27, Never, "file too large";
-        /// Something else has the name by now.
+        /// The name now refers to something else.
         Changed = 28, Never, "it was changed meanwhile";
-        /// The edge is held by a cross-directory transaction.
+        /// The edge (directory entry) is locked by a cross-directory transaction.
         Locked = 29, Later, "resource busy: a directory operation is in progress";
         NoAttribute = 30, Never, "no such attribute";
         /// The root directory cannot be moved or removed.
         IsRoot = 31, Never, "the root directory cannot be moved or removed";
-        /// No such eden file, or the cookie is not its writer's.
+        /// The eden file (a file that is still being written) does not exist, or the cookie is not its
+        /// writer's cookie.
         NotWriter = 40, Never, "no such file in writing, or not its writer";
         /// The deadline of the eden file has passed.
         Expired = 41, Never, "the time to finish the file has passed";
-        /// A span or certification out of order.
+        /// A span or its certification arrived out of order.
         BadSpan = 42, Never, "span not acceptable";
-        /// A proof does not fit its block.
+        /// A proof does not match its block.
         BadProof = 43, Never, "proof of a written block not valid";
-        /// Not enough writable block services in different places.
+        /// There are not enough writable block services in distinct locations.
         NoBlockServices = 44, Later, "not enough disks take blocks";
         /// The disk that holds the metadata is almost full; names can still be removed.
         NoSpace = 45, Never, "no space left on device";
-        /// A dead entry that does not own its inode: this one lives elsewhere, or died later.
+        /// The dead entry does not own its inode, because the inode lives elsewhere or died later.
         NotOwned = 60, Never, "it was moved away or undeleted since, not deleted";
-        /// No instant before `Error.oldest` can be read there.
+        /// History before `Error.oldest` is no longer available for this path.
         Collected = 61, Never, "what was there earlier is not kept any more";
-        /// A piece names a file that is purged, or not published yet.
+        /// A piece refers to a file that has been purged or is not published yet.
         NoLender = 70, Never, "the file to borrow from does not exist";
-        /// It has expired or was given back, or its key was replaced.
+        /// The lease has expired or was released, or its key was replaced.
         LeaseEnded = 80, Never, "the lease has ended";
-        /// A publication came after its `not_after`.
+        /// A request to publish a file arrived after its `not_after` time.
         Fenced = 81, Never, "the lock may have another holder by now";
-        /// A bound of [`crate::lease`].
+        /// One of the limits in [`crate::lease`] was reached.
         TooMany = 82, Never, "limit reached";
-        /// An inode would get a name in a directory that is in other areas than its own.
+        /// The operation would give an inode a name in a directory whose areas differ from the inode's areas.
         OtherArea = 90, Never, "the directories are in different areas";
         /// The version has an object lock or a legal hold.
         ObjectLocked = 100, Never, "operation not permitted";
@@ -136,7 +138,7 @@ service_error! {
 }
 
 service_error! {
-    /// What the cross-directory coordinator refuses.
+    /// Errors returned by the cross-directory coordinator.
     CrossdirError {
         Internal = 1, Never, "internal error";
         Malformed = 2, Never, "invalid argument";
@@ -148,7 +150,7 @@ service_error! {
         Busy = 7, Later, "resource temporarily unavailable";
         StaleSession = 8, Never, "a later request of this session was already answered";
         ClockAhead = 9, Never, "the sender's clock is too far ahead";
-        /// Accepted, and carried on by the coordinator; ask again for the answer.
+        /// The coordinator has accepted the request and is still working on it. Retry to get the result.
         InProgress = 10, Later, "accepted, still in progress";
         NotFound = 20, Never, "no such file or directory";
         Exists = 21, Never, "file exists";
@@ -164,17 +166,17 @@ service_error! {
         TooDeep = 33, Never, "too many levels of directories";
         /// The disk that holds the coordinator's log is almost full; names can still be removed.
         NoSpace = 34, Never, "no space left on device";
-        /// A dead entry that does not own its inode: this one lives elsewhere, or died later.
+        /// The dead entry does not own its inode, because the inode lives elsewhere or died later.
         NotOwned = 60, Never, "it was moved away or undeleted since, not deleted";
-        /// As [`ShardError::OtherArea`].
+        /// See [`ShardError::OtherArea`].
         OtherArea = 90, Never, "the directories are in different areas";
-        /// As [`ShardError::ObjectLocked`].
+        /// See [`ShardError::ObjectLocked`].
         ObjectLocked = 100, Never, "operation not permitted";
     }
 }
 
 service_error! {
-    /// What the registry refuses.
+    /// Errors returned by the registry.
     RegistryError {
         Internal = 1, Never, "internal error";
         Malformed = 2, Never, "invalid argument";
@@ -184,24 +186,26 @@ service_error! {
         NotLeader = 6, Elsewhere, "this host does not lead the registry";
         Busy = 7, Later, "resource temporarily unavailable";
         NotFound = 20, Never, "no such block service";
-        /// A block service id is registered with another key: two disks with one id.
+        /// The block service id is already registered with a different key, so two disks have the same id.
         Conflict = 21, Never, "another disk is registered with this id";
-        /// A store, host or group that is not known.
+        /// The store, host or group is unknown.
         UnknownMember = 23, Never, "not known to the registry";
-        /// Fewer replicas than are safe.
+        /// The change would leave fewer replicas than is safe.
         TooFewReplicas = 24, Never, "too few replicas would be left";
-        /// The store or disk was last seen at another address: it has moved, or this is a copy.
+        /// The store or disk was last seen at another address, so it has either moved or been copied.
         MayStillRun = 25, Later, "it may still run there, ask again";
     }
 }
 
-/// Hosts up to 0.3.0 recognise [`pb::Error::no_cluster`] by this text, so it must not change.
+/// The text of [`pb::Error::no_cluster`]. Hosts up to 0.3.0 recognise the error by this text, so it must not
+/// change.
 pub const NO_CLUSTER: &str = "no cluster here yet";
-/// Clients of 0.3.0 recognise [`pb::Error::unknown_operation`] by this text, so it must not change.
+/// The text of [`pb::Error::unknown_operation`]. 0.3.0 clients recognise the error by this text, so it must
+/// not change.
 const NO_OPERATION: &str = "no operation";
 
 impl pb::Error {
-    /// The registry's answer to a request whose operation it cannot decode.
+    /// Builds the registry's error for a request whose operation it cannot decode.
     pub fn unknown_operation() -> pb::Error {
         pb::Error {
             cause: ErrorCause::UnknownOperation.into(),
@@ -209,21 +213,22 @@ impl pb::Error {
         }
     }
 
-    /// The answer of a host of the registry that is in no cluster yet.
+    /// Builds the error returned by a registry host that is not part of a cluster yet.
     pub fn no_cluster() -> pb::Error {
         pb::Error { cause: ErrorCause::NoCluster.into(), ..RegistryError::Busy.with(NO_CLUSTER) }
     }
 
-    /// Marks a refusal as busy: the leader makes progress, and other bulk writes are ahead of this one.
+    /// Marks the error as caused by overload: the leader is making progress, but other bulk writes are queued
+    /// ahead of this write.
     #[must_use]
     pub fn overloaded(self) -> pb::Error {
         pb::Error { cause: ErrorCause::Overloaded.into(), ..self }
     }
 
-    /// The cause of a refusal by a registry of any release.
+    /// Returns the cause of an error from a registry of any release.
     pub fn registry_cause(&self) -> ErrorCause {
         match self.cause() {
-            // Fallback for released hosts: up to 0.3.0 they send only the text.
+            // Hosts up to 0.3.0 send only the text, so fall back to matching it.
             ErrorCause::Unspecified if self.message.starts_with(NO_OPERATION) => ErrorCause::UnknownOperation,
             ErrorCause::Unspecified if self.message.starts_with(NO_CLUSTER) => ErrorCause::NoCluster,
             cause => cause,
@@ -232,7 +237,7 @@ impl pb::Error {
 }
 
 service_error! {
-    /// What a block service refuses.
+    /// Errors returned by a block service.
     BlockError {
         Internal = 1, Never, "internal error";
         Malformed = 2, Never, "invalid argument";
@@ -246,12 +251,12 @@ service_error! {
         WrongCrc = 24, Never, "the data does not have the CRC certified";
         OutOfRange = 25, Never, "range outside the block";
         NoSpace = 26, Never, "no space left on device";
-        /// The disk is gone, failing or not this cluster's.
+        /// The disk is missing, is failing, or does not belong to this cluster.
         DiskLost = 27, Never, "the disk is lost";
         Io = 28, Never, "input/output error";
-        /// What is on disk is not what was written.
+        /// The data on disk differs from what was written.
         Corrupt = 29, Never, "the stored block is corrupt";
-        /// The disk is right, and takes no changes.
+        /// The disk is intact, but does not accept changes.
         ReadOnly = 30, Never, "the disk is read-only";
     }
 }

@@ -1,29 +1,31 @@
 //! Flags of a block service.
 
-/// No reads from it.
+/// The block service must not be read from.
 pub const NO_READ: u32 = 1;
-/// No new blocks on it.
+/// The block service gets no new blocks.
 pub const NO_WRITE: u32 = 2;
-/// To be emptied and taken away.
+/// The block service is to be emptied and removed.
 pub const DECOMMISSIONED: u32 = 4;
-/// Not heard of lately (derived, never set by people).
+/// The block service has not sent a heartbeat recently. Derived by the registry, and never set by an admin.
 pub const STALE: u32 = 8;
-/// Its host says the disk is gone or failing (derived).
+/// The host reports that the disk is missing or failing. Derived by the registry.
 pub const LOST: u32 = 16;
-/// It is a bucket (derived). A bucket has no capacity, and is never LOST.
+/// The block service is a cloud bucket. Derived by the registry. A bucket has no capacity, and is never
+/// `LOST`.
 pub const BUCKET: u32 = 32;
-/// The janitor has set DECOMMISSIONED, and no admin. Both flags are cleared when the disk works again.
+/// `DECOMMISSIONED` was set by the janitor rather than by an admin. Both flags are cleared when the disk
+/// works again.
 pub const WRITTEN_OFF: u32 = 64;
 
-/// What people may set and clear.
+/// The flags that an admin may set and clear.
 pub const SETTABLE: u32 = NO_READ | NO_WRITE | DECOMMISSIONED;
 
-/// New blocks may go there.
+/// Returns whether new blocks may be placed on a block service with these flags.
 pub fn writable(flags: u32) -> bool {
     flags & (NO_WRITE | DECOMMISSIONED | STALE | LOST) == 0
 }
 
-/// Worth asking for a block.
+/// Returns whether it is worth trying to read from a block service with these flags.
 pub fn readable(flags: u32) -> bool {
     flags & (NO_READ | STALE | LOST) == 0
 }
@@ -32,12 +34,14 @@ pub fn is_written_off(flags: u32) -> bool {
     flags & WRITTEN_OFF != 0
 }
 
-/// Whether the disk counts for the redundancy target: no admin has drained or removed it.
+/// Returns whether the disk counts towards the redundancy target, which means that no admin has drained or
+/// removed it.
 pub fn is_intended(flags: u32) -> bool {
     flags & DECOMMISSIONED == 0 || is_written_off(flags)
 }
 
-/// The flags after an admin has set and cleared some. A decision about DECOMMISSIONED replaces the janitor's.
+/// Returns `flags` after an admin has set and cleared some. An admin's decision about `DECOMMISSIONED`
+/// overrides the janitor's write-off.
 pub fn changed(flags: u32, set: u32, clear: u32) -> u32 {
     let overruled = if (set | clear) & DECOMMISSIONED == 0 { 0 } else { WRITTEN_OFF };
     (flags | set) & !(clear | overruled)
@@ -47,7 +51,7 @@ pub fn is_bucket(flags: u32) -> bool {
     flags & BUCKET != 0
 }
 
-/// Names of the flags set, as people read and type them.
+/// Returns the names of the flags that are set, as shown to and typed by users.
 pub fn names(flags: u32) -> Vec<&'static str> {
     [
         (NO_READ, "NO_READ"),

@@ -1,8 +1,10 @@
-//! The model of failure domains, drives and disks: which layout a span gets, and how much more can be stored (ADR 0084).
+//! A model of failure domains, drives and disks, which determines a span's layout and the remaining capacity
+//! (ADR 0084).
 //!
-//! A *disk* is a directory with blocks, and a *drive* is the disks that are lost together. A span is *fitted* if no policy has set its
-//! layout: `fit` chooses it. `lanes` counts the room, and `refit` says when a stored span should be coded again.
-//! `target` says how the stored target follows the drives that admins add and take away (ADR 0090).
+//! A *disk* is a directory with blocks, and a *drive* is a set of disks that fail together. A span is
+//! *fitted* if no policy sets its layout, in which case `fit` chooses the layout. `lanes` computes the usable
+//! capacity, and `refit` decides when a stored span should be re-encoded. `target` defines how the stored
+//! redundancy target changes when admins add and remove drives (ADR 0090).
 
 mod fit;
 mod lanes;
@@ -16,17 +18,19 @@ pub use self::lanes::{Dues, Storable};
 use crate::limits::{CLASS_CLOUD, CLASS_FLASH, CLASS_HDD, DISK_RESERVE_SHARE};
 use crate::{flags, pb};
 
-/// The most losses that people can ask for. Stripes then have the most data blocks that a span can have.
+/// Maximum number of drive losses that an admin can ask spans to survive. At this value, stripes have the
+/// maximum number of data blocks for a span.
 pub const LOSSES_MAX: u32 = crate::limits::DATA_BLOCKS_MAX / 2;
-/// A slow drive gets one in this many of the blocks that it would get otherwise.
+/// A slow drive gets 1/`SLOW_SHARE` of the blocks that it would otherwise get.
 pub const SLOW_SHARE: u32 = 8;
-/// Fitted spans survive the loss of a failure domain if there are this many. With two, that would cost half of the room and more.
+/// Minimum number of failure domains for fitted spans to survive the loss of one. With only two domains, that
+/// would cost at least half of the capacity.
 const DOMAINS_MIN: usize = 3;
 
 const FLASH: u32 = CLASS_FLASH as u32;
 const HDD: u32 = CLASS_HDD as u32;
 
-/// The losses that a new cluster with this many drives survives.
+/// Returns how many drive losses a new cluster with this many drives survives.
 pub fn default_losses(drives: u32) -> u32 {
     match drives {
         0 | 1 => 0,
@@ -36,7 +40,7 @@ pub fn default_losses(drives: u32) -> u32 {
 }
 
 impl pb::BlockServiceInfo {
-    /// A number that is equal for the disks of one drive.
+    /// Returns an id that is equal for all disks on the same drive.
     pub fn drive(&self) -> u64 {
         if self.shares_drive_with == 0 { self.id } else { self.shares_drive_with }
     }
@@ -51,7 +55,7 @@ pub enum Pool {
 }
 
 impl Pool {
-    /// All disks that a span may use.
+    /// Returns the pool of all disks that a span may use.
     pub fn of(fit: pb::Fit, storage_class: u32) -> Pool {
         let may_mix = fit == pb::Fit::AnyClass && Pool::Mixed.has(storage_class);
         if may_mix { Pool::Mixed } else { Pool::Class(storage_class) }
@@ -65,14 +69,15 @@ impl Pool {
     }
 }
 
-/// The disks of a cluster, without buckets and without those that an admin has drained or removed.
+/// The disks of a cluster, excluding buckets and the disks that an admin has drained or removed.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Hardware {
-    /// In the order of their domains and drives.
+    /// The disks, sorted by failure domain and drive.
     disks: Vec<Disk>,
     losses: Option<u32>,
     targets: Vec<pb::PoolTarget>,
-    /// Large spans share flash and hard disks, because much room would stay unused otherwise.
+    /// Whether large spans are spread over both flash and hard disks, because much capacity would otherwise
+    /// stay unused.
     mixes_classes: bool,
 }
 
@@ -82,7 +87,7 @@ struct Disk {
     storage_class: u32,
     domain: usize,
     drive: u64,
-    /// It takes blocks while it has room.
+    /// Whether the disk accepts blocks, provided that it has free space.
     is_alive: bool,
     is_written_off: bool,
     is_slow: bool,
@@ -97,7 +102,7 @@ impl Disk {
     }
 }
 
-/// What a fitted span survives.
+/// The failures that a fitted span survives.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Protection {
     pub parity: u32,
@@ -105,17 +110,18 @@ pub struct Protection {
 }
 
 impl Protection {
-    /// The most blocks of the span that a failure domain may have.
+    /// Returns the maximum number of the span's blocks that one failure domain may hold.
     pub fn per_domain(self) -> usize {
         if self.survives_domain { self.parity as usize } else { usize::MAX }
     }
 
-    /// Whether this survives fewer drives than `other`, or no failure domain where `other` survives one.
+    /// Returns whether this level survives fewer drive losses than `other`, or does not survive the loss of a
+    /// failure domain although `other` does.
     pub fn is_weaker_than(self, other: Protection) -> bool {
         self.parity < other.parity || other.survives_domain && !self.survives_domain
     }
 
-    /// Whether spans of this shape survive as much.
+    /// Returns whether spans of this shape survive at least these failures.
     pub fn is_met_by(self, shape: &pb::Shape) -> bool {
         shape.spare_drives() >= self.parity && (shape.spare_domains() > 0 || !self.survives_domain)
     }
@@ -127,7 +133,8 @@ impl Hardware {
         Hardware::new(&map.block_services, layouts.losses).with_targets(layouts.targets.clone())
     }
 
-    /// `losses`: the number that people have chosen. Without one, the pools take the defaults for their drives.
+    /// Builds the model from a list of disks. `losses` is the number of drive losses that an admin has
+    /// configured. If it is `None`, each pool uses the default for its number of drives.
     pub fn new(disks: &[pb::BlockServiceInfo], losses: Option<u32>) -> Hardware {
         let mut domains = BTreeMap::new();
         let staying =
@@ -161,14 +168,15 @@ impl Hardware {
         Hardware { mixes_classes: hardware.gains_by_mixing(), ..hardware }
     }
 
-    /// The disks of files without a policy `block`. Other classes are used only if there are neither flash nor hard disks.
+    /// Returns the pool for files without a `block` policy. Other storage classes are used only if there are
+    /// neither flash nor hard disks.
     pub fn default_pool(&self) -> Pool {
         let classes = self.disks.iter().map(|disk| disk.storage_class);
         let lowest = classes.filter(|&class| class != u32::from(CLASS_CLOUD)).min();
         Pool::of(pb::Fit::AnyClass, lowest.unwrap_or(FLASH))
     }
 
-    /// Includes those that are away.
+    /// Counts the drives in the pool, including offline drives.
     pub fn drives(&self, pool: Pool) -> u32 {
         self.places(pool, usize::MAX, &|_| true) as u32
     }
@@ -183,12 +191,14 @@ impl Hardware {
         self.protection_on(pool, 0, &|_| true)
     }
 
-    /// What a span gets now. Drives count whether they have room or not (SH-32).
+    /// Returns the protection that a new span gets now. Drives count whether or not they have free space
+    /// (SH-32).
     pub fn protection(&self, pool: Pool, parity_min: u32) -> Protection {
         self.protection_on(pool, parity_min, &|disk| disk.is_alive)
     }
 
-    /// Whether the drives that are alive are too few for this protection. Parity also covers a failure domain that has only one drive.
+    /// Returns whether too few drives are alive to provide the `wanted` protection. Parity also covers a
+    /// failure domain that has only one drive.
     pub fn falls_short_of(&self, pool: Pool, wanted: Protection) -> bool {
         let now = self.protection(pool, 0);
         let has_shared_domain =
@@ -204,7 +214,8 @@ impl Hardware {
         Protection { parity, survives_domain: parity > 0 && has_domains }
     }
 
-    /// For how many blocks of a span there is a drive with such a disk, if no domain gets more than `per_domain`.
+    /// Returns how many blocks of a span can be placed, with one block on each drive that has a disk accepted
+    /// by `counts`, and at most `per_domain` blocks in a failure domain.
     fn places(&self, pool: Pool, per_domain: usize, counts: &dyn Fn(&Disk) -> bool) -> usize {
         let is_usable =
             |drive: &&[Disk]| drive.iter().any(|disk| pool.has(disk.storage_class) && counts(disk));

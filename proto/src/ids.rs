@@ -51,11 +51,11 @@ impl fmt::Display for ShardId {
     }
 }
 
-/// Bits 63–61 type, bits 60–53 shard, bits 52–49 the type of a special file, bits 48–0 counter: an inode tells its shard without a
-/// look-up.
+/// Bits 63–61 type, bits 60–53 shard, bits 52–49 the type of a special file, bits 48–0 counter: an inode
+/// tells its shard without a look-up.
 ///
-/// The root directory is counter 0 of shard 1; 0 is the null id (so counters of other shards and
-/// types start at 1).
+/// The root directory is counter 0 of shard 1; 0 is the null id (so counters of other shards and types start
+/// at 1).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct InodeId(pub u64);
 
@@ -84,8 +84,8 @@ impl InodeId {
         InodeId(self.0 | ((special as u64) << COUNTER_BITS))
     }
 
-    /// `None` when the type bits are none we know (hostile or newer bytes). No other bits are looked at, as in 0.1.0: its replicas keep
-    /// what they answer, and those of this version must answer the same (SH-21).
+    /// `None` when the type bits are none we know (hostile or newer bytes). No other bits are looked at, as
+    /// in 0.1.0: its replicas keep what they answer, and those of this version must answer the same (SH-21).
     pub fn kind(self) -> Option<InodeType> {
         match self.0 >> TYPE_AT {
             0 => Some(InodeType::Directory),
@@ -101,7 +101,8 @@ impl InodeId {
         special.filter(|_| self.kind() == Some(InodeType::File))
     }
 
-    /// The id that a link has in the place of this one of a file or symlink, or an anchor in the place of that of a directory.
+    /// The id that a link has in the place of this one of a file or symlink, or an anchor in the place of
+    /// that of a directory.
     #[must_use]
     pub fn for_links(self) -> InodeId {
         InodeId(self.0 | FOR_LINKS)
@@ -217,8 +218,9 @@ u64_id!(
 );
 
 u64_id!(
-    /// One data directory that holds replicas; the id of its replicas in raft. Chosen at random when the directory is
-    /// made, never 0: an empty disk in the place of an old one is another store, not a forgetful old voter.
+    /// One data directory that holds replicas; the id of its replicas in raft. Chosen at random when the
+    /// directory is made, never 0: an empty disk in the place of an old one is another store, not a forgetful
+    /// old voter.
     StoreId
 );
 

@@ -1,10 +1,12 @@
-//! What shards and clients both know of leases, locks and keys: their bounds, where a lock is, and when two conflict.
+//! What shards and clients both know of leases, locks and keys: their bounds, where a lock is, and when two
+//! conflict.
 
 use std::time::Duration;
 
 use crate::{InodeId, ShardId, pb};
 
-/// After a recall, a directory is not held for this long, so that hosts that share it do not pass it back and forth.
+/// After a recall, a directory is not held for this long, so that hosts that share it do not pass it back and
+/// forth.
 pub const HOLD_PAUSE: Duration = Duration::from_secs(10);
 /// The lease of a holder is not renewed while a recall is older than this (HO-6).
 pub const RECALL_GRACE: Duration = Duration::from_secs(1);
@@ -15,15 +17,16 @@ pub const LEASE: Duration = Duration::from_secs(30);
 pub const LEASE_MIN: Duration = Duration::from_secs(1);
 pub const LEASE_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
 pub const HOLDER_BYTES_MAX: usize = 128;
-/// The longest that a leader keeps an `AwaitChange`. Clients, and replicas that pass it on, wait longer for an answer.
+/// The longest that a leader keeps an `AwaitChange`. Clients, and replicas that pass it on, wait longer for
+/// an answer.
 pub const AWAIT_MAX: Duration = Duration::from_secs(10);
 /// A queued request for a lock is sent again this often, or it loses its place.
 pub const ASK_AGAIN: Duration = Duration::from_secs(5);
 
 /// The lifetime of a reader's lease: the longest that a dead reader delays a writer.
 pub const READER_LEASE: Duration = Duration::from_secs(5);
-/// A reader trusts its shared holds for this long after it has sent an `AwaitRecall` that was answered. The rest of the lifetime allows
-/// for clocks that run at different rates.
+/// A reader trusts its shared holds for this long after it has sent an `AwaitRecall` that was answered. The
+/// rest of the lifetime allows for clocks that run at different rates.
 pub const READER_TRUST: Duration = Duration::from_secs(4);
 /// The longest that a leader keeps an `AwaitRecall`. Two in a row end well within [`READER_TRUST`].
 pub const AWAIT_RECALL_MAX: Duration = Duration::from_millis(1500);
@@ -46,8 +49,8 @@ pub const LEASE_FILES_MAX: u32 = 4096;
 pub const KEYS_MAX: u32 = 16_384;
 pub const VALUE_BYTES_MAX: usize = 4096;
 
-/// The shard that has the locks of a file. The identity is the id of its first version as a rule, so a file that was never moved has its
-/// locks beside it.
+/// The shard that has the locks of a file. The identity is the id of its first version as a rule, so a file
+/// that was never moved has its locks beside it.
 pub fn shard_of(identity: u64) -> ShardId {
     InodeId(identity).shard()
 }

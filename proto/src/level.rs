@@ -1,10 +1,12 @@
-//! Levels: what the replicas of a store can apply, and what the whole cluster can rely on while hosts are upgraded one by one.
+//! Levels: what the replicas of a store can apply, and what the whole cluster can rely on while hosts are
+//! upgraded one by one.
 //!
 //! The cluster switches to a new level in three steps (docs/internals/adr/0028-levels-and-the-past.md):
 //!
-//! 1. A store that sees in the map that all stores have the level ([`of_cluster`]) closes its data directory to older programs.
-//! 2. The registry has heard from every store that it has done so. It logs the level, which is [`ClusterMapReply::level`] from then
-//!    on, and takes no store below it.
+//! 1. A store that sees in the map that all stores have the level ([`of_cluster`]) closes its data directory
+//!    to older programs.
+//! 2. The registry has heard from every store that it has done so. It logs the level, which is
+//!    [`ClusterMapReply::level`] from then on, and takes no store below it.
 //! 3. Each shard raises its group by an entry of the group's own log.
 
 use crate::limits::{
@@ -12,7 +14,8 @@ use crate::limits::{
 };
 use crate::pb::{ClusterMapReply, StoreKind};
 
-/// Each level that a cluster can switch to, lowest first, with the version of data directories that programs below it refuse.
+/// Each level that a cluster can switch to, lowest first, with the version of data directories that programs
+/// below it refuse.
 pub const FORMATS: [(u32, u32); 5] =
     [(LEVEL_PAST, 3), (LEVEL_PLACEHOLDERS, 4), (LEVEL_NEEDS, 5), (LEVEL_DRIVES, 6), (LEVEL_TARGETS, 7)];
 const _: () = assert!(matches!(FORMATS, [.., (LEVEL, FORMAT_VERSION)]), "a new level needs a row of its own");
@@ -20,10 +23,12 @@ const _: () = assert!(matches!(FORMATS, [.., (LEVEL, FORMAT_VERSION)]), "a new l
 /// What has replicas.
 const KINDS: [StoreKind; 3] = [StoreKind::StoreShard, StoreKind::StoreCrossdir, StoreKind::StoreShuckle];
 
-/// What all stores of a kind can apply, at least the level that the cluster has switched to; 0 when none is known.
+/// What all stores of a kind can apply, at least the level that the cluster has switched to; 0 when none is
+/// known.
 ///
-/// A store that is away has level 0, since it may return with an older version. One that has no replica either, as that of a host
-/// that was removed, does not count: if it returns, it is taken with the cluster's level only.
+/// A store that is away has level 0, since it may return with an older version. One that has no replica
+/// either, as that of a host that was removed, does not count: if it returns, it is taken with the cluster's
+/// level only.
 pub fn of_all(map: &ClusterMapReply, kind: StoreKind) -> u32 {
     let stores = map.stores.iter().filter(|store| store.kind() == kind);
     let counted = stores.filter(|store| store.alive || store.replicas > 0);

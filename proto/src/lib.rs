@@ -1,9 +1,10 @@
-//! What the bytes mean: ids, time, limits, errors and messages.
+//! Shared protocol definitions: ids, time, limits, errors and messages.
 //!
-//! Pure: no clock, no sockets, no storage. With the `rpc` feature the gRPC stubs of the services are
-//! added to [`pb`]; the cores never turn it on.
+//! This crate is pure: it uses no clock, sockets or storage. The `rpc` feature adds the services' gRPC stubs
+//! to [`pb`]. The core crates never enable that feature.
 //!
-//! Apart from the messages, what this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
+//! Apart from the messages, everything added to this crate after 0.3.0 is internal, unless `client/api.txt`
+//! lists it.
 
 pub mod access;
 pub mod acl;
@@ -59,7 +60,7 @@ pub mod versions;
 pub mod xattr_alias;
 pub mod xattrs;
 
-/// The messages of `proto/eggs/v1/*.proto`. `cargo xtask proto` writes their code.
+/// The messages of `proto/eggs/v1/*.proto`. `cargo xtask proto` generates their code.
 #[allow(missing_debug_implementations, clippy::all, clippy::pedantic, rust_2018_idioms)]
 pub mod pb {
     include!("generated/eggs.v1.rs");

@@ -4,20 +4,23 @@ use std::time::Duration;
 
 /// Version of the wire protocol; a peer with another major is refused.
 pub const PROTOCOL_VERSION: u32 = 3;
-/// The newest version of data directories that this build reads; a newer one is refused untouched. Directories begin with version
-/// 2, and get the version of a level once the cluster can switch to it ([`crate::level::FORMATS`]).
-/// Disks and snapshot files have versions of their own.
+/// The newest version of data directories that this build reads; a newer one is refused untouched.
+/// Directories begin with version 2, and get the version of a level once the cluster can switch to it
+/// ([`crate::level::FORMATS`]). Disks and snapshot files have versions of their own.
 pub const FORMAT_VERSION: u32 = 7;
-/// What the replicas of a store can apply, as it tells the registry; stores of 0.1.0 tell nothing, which is 0. Replicas
-/// that apply a command differently are no copies any more: a command is sent only when the cluster has switched to its level
-/// ([`crate::level`]). No release has level 6 yet, so further changes can join it.
+/// What the replicas of a store can apply, as it tells the registry; stores of 0.1.0 tell nothing, which
+/// is 0. Replicas that apply a command differently are no copies any more: a command is sent only when the
+/// cluster has switched to its level ([`crate::level`]). No release has level 6 yet, so further changes can
+/// join it.
 pub const LEVEL: u32 = LEVEL_TARGETS;
 /// Blocks of files in writing are replaced.
 pub const LEVEL_MOVES_IN_WRITING: u32 = 1;
-/// Names, attributes and directories remember what they were, publication has conditions, the past is collected, and shards change
-/// two of their directories without the coordinator. A shard goes by the level that an entry of its own log has set (`SetLevel`).
+/// Names, attributes and directories remember what they were, publication has conditions, the past is
+/// collected, and shards change two of their directories without the coordinator. A shard goes by the level
+/// that an entry of its own log has set (`SetLevel`).
 pub const LEVEL_PAST: u32 = 2;
-/// An empty file can hold a name for its writer without becoming part of the past. 0.2.0 does not know this level.
+/// An empty file can hold a name for its writer without becoming part of the past. 0.2.0 does not know this
+/// level.
 pub const LEVEL_PLACEHOLDERS: u32 = 3;
 /// Files have pieces and loans.
 pub const LEVEL_LOANS: u32 = LEVEL_PLACEHOLDERS;
@@ -31,25 +34,30 @@ pub const LEVEL_TOTALS: u32 = LEVEL_PLACEHOLDERS;
 pub const MARK_ITSELF: &[u8] = &[0xff];
 /// From this level on there are grants, areas and access keys.
 pub const LEVEL_AREAS: u32 = LEVEL_PLACEHOLDERS;
-/// Servers keep what is still needed, and what is set on a directory outlives its contents. 0.3.0 does not know this level.
+/// Servers keep what is still needed, and what is set on a directory outlives its contents. 0.3.0 does not
+/// know this level.
 pub const LEVEL_NEEDS: u32 = 4;
 /// Layouts follow the drives. 0.4.0 does not know this level.
 pub const LEVEL_DRIVES: u32 = 5;
 /// The registry stores the redundancy target and known damage. 0.5.0 does not know this level.
 pub const LEVEL_TARGETS: u32 = 6;
-/// From level 4 on, a directory with this many files, living or dead, has an index of its names by time. Smaller ones are cheap to list.
+/// From level 4 on, a directory with this many files, living or dead, has an index of its names by time.
+/// Smaller ones are cheap to list.
 pub const INDEXED_ENTRIES_MIN: u64 = 2048;
 /// The most names that one listing can ask for. Each costs a seek in both maps.
 pub const LISTED_NAMES_MAX: usize = 256;
 
 pub const SHARDS: u16 = 256;
-/// So many ids of each kind are left out when a group continues with its last copy. Their counters have 49 bits and more.
+/// So many ids of each kind are left out when a group continues with its last copy. Their counters have 49
+/// bits and more.
 pub const SKIPPED_NUMBERS: u64 = 1 << 40;
 /// The ids of each kind that are left out for each restore since a backup (BK-4).
 pub const SKIPPED_BY_RESTORE: u64 = 1 << 42;
-/// The same for directories. A mount's numbers have 41 bits of their counters, and tell the directory only as long as that is all of it.
+/// The same for directories. A mount's numbers have 41 bits of their counters, and tell the directory only as
+/// long as that is all of it.
 pub const DIRECTORIES_SKIPPED_BY_RESTORE: u64 = 1 << 32;
-/// The highest count of restores of a cluster and its ancestors. The counters of inodes have room for 128, and recoveries need some.
+/// The highest count of restores of a cluster and its ancestors. The counters of inodes have room for 128,
+/// and recoveries need some.
 pub const RESTORES_MAX: u32 = 100;
 /// How many replicas a group may be asked to have.
 pub const REPLICAS: [u32; 3] = [1, 3, 5];
@@ -63,8 +71,8 @@ pub const PATH_BYTES_MAX: usize = 4096;
 pub const WALK_COMPONENTS_MAX: usize = 256;
 /// Directories one request makes, each in the one before.
 pub const MKDIR_NAMES_MAX: usize = 256;
-/// Directories above one that directories are moved to: bounds the walk to the root of the no-loops check. What is moved
-/// may be of any depth itself, so trees may be deeper.
+/// Directories above one that directories are moved to: bounds the walk to the root of the no-loops check.
+/// What is moved may be of any depth itself, so trees may be deeper.
 pub const DEPTH_MAX: usize = 2048;
 
 pub const SPAN_BYTES_MAX: u32 = 100 << 20;
@@ -81,8 +89,9 @@ pub const BLOCK_BYTES_MAX: u32 = 128 << 20;
 
 /// Operations in one write request.
 pub const BATCH_OPS_MAX: usize = 512;
-/// Spans either file may have when contents are swapped. They all move in one batch, which holds up every group of the
-/// host for as long: a few milliseconds for each thousand. These are files of 1 TiB in spans of the usual size.
+/// Spans either file may have when contents are swapped. They all move in one batch, which holds up every
+/// group of the host for as long: a few milliseconds for each thousand. These are files of 1 TiB in spans of
+/// the usual size.
 pub const SWAP_SPANS_MAX: usize = 1 << 14;
 /// The same below [`LEVEL_LOANS`].
 pub const SWAP_SPANS_BEFORE_LOANS: usize = 1024;
@@ -110,15 +119,18 @@ pub const DATA_MESSAGE_BYTES: usize = 1 << 20;
 pub const PAGE_ENTRIES_MAX: u32 = 4096;
 pub const XATTR_NAME_BYTES_MAX: usize = 255;
 pub const XATTR_BYTES_MAX: usize = 64 << 10;
-/// Changes of an inode's attributes that stay in its history however old they are. Earlier ones stay for the grace and for snapshots.
+/// Changes of an inode's attributes that stay in its history however old they are. Earlier ones stay for the
+/// grace and for snapshots.
 pub const PAST_ATTRIBUTES_MAX: usize = 16;
-/// Former parents that are kept of one directory. The oldest stands for all before it, too, when there were more.
+/// Former parents that are kept of one directory. The oldest stands for all before it, too, when there were
+/// more.
 pub const FORMER_PARENTS_MAX: usize = 16;
 /// Former policies of one directory on how long its past is kept that still hold beside the new one.
 pub const FORMER_KEPT_MAX: usize = 8;
 /// Old versions of a name that a policy can count. The collector holds that many deaths in memory.
 pub const VERSIONS_MAX: u32 = 10_000;
-/// Different instants of a cluster's snapshots. Everything that removes something from the past names them all.
+/// Different instants of a cluster's snapshots. Everything that removes something from the past names them
+/// all.
 pub const PINS_MAX: usize = 1024;
 /// Snapshots of a cluster. Those that policies ask for mostly have the same instants.
 pub const SNAPSHOTS_MAX: usize = 8192;
@@ -162,8 +174,8 @@ pub const CLASS_HDD: u8 = 2;
 pub const CLASS_FLASH: u8 = 3;
 pub const CLASS_CLOUD: u8 = 255;
 
-/// The part of a disk that is kept free, as long as others have room, is one of so many: room for what is on other disks when
-/// one is lost, and for compaction.
+/// The part of a disk that is kept free, as long as others have room, is one of so many: room for what is on
+/// other disks when one is lost, and for compaction.
 pub const DISK_RESERVE_SHARE: u64 = 20;
 /// The longest block that a reserved place takes.
 pub const RESERVED_BLOCK_BYTES_MAX: u32 = 1 << 20;
@@ -173,13 +185,15 @@ pub const BUSY_DISKS_MAX: usize = 256;
 pub const EDEN_DEADLINE: Duration = Duration::from_secs(3600);
 /// What died stays for this long, whatever policies say; clusters can be founded with another time.
 pub const GRACE: Duration = Duration::from_secs(3600);
-/// A policy that keeps less does so after this time, unless people say otherwise: a mistake can be mended until then.
+/// A policy that keeps less does so after this time, unless people say otherwise: a mistake can be mended
+/// until then.
 pub const POLICY_DELAY: Duration = Duration::from_secs(24 * 3600);
 /// How long new clusters keep the past, until people say something else.
 pub const KEPT_AT_FIRST: Duration = Duration::from_secs(30 * 24 * 3600);
 /// How long `HoldFiles` holds a file.
 pub const HOLD: Duration = Duration::from_secs(3600);
-/// A file counts as open for this long after its client has last said so. A killed program delays a purge no longer.
+/// A file counts as open for this long after its client has last said so. A killed program delays a purge no
+/// longer.
 pub const IN_USE: Duration = Duration::from_secs(120);
 /// A session not used this long may be forgotten; a retry must come before.
 pub const SESSION_TTL: Duration = Duration::from_secs(24 * 3600);
@@ -187,7 +201,8 @@ pub const SESSION_TTL: Duration = Duration::from_secs(24 * 3600);
 pub const CLOCK_OFFSET_MAX: Duration = Duration::from_millis(500);
 /// A clock further ahead than this is not believed.
 pub const CLOCK_AHEAD_MAX: Duration = Duration::from_secs(60);
-/// The cluster's time may be this far ahead of the hosts' clocks before health says so: more than those may differ.
+/// The cluster's time may be this far ahead of the hosts' clocks before health says so: more than those may
+/// differ.
 pub const CLOCK_LEAD_MAX: Duration = Duration::from_secs(1);
 /// A transaction that takes longer than this is shown, …
 pub const SLOW_TRANSACTION: Duration = Duration::from_secs(2);

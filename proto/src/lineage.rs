@@ -1,7 +1,8 @@
 //! The directories above a directory, and what follows from them.
 //!
-//! A [`Lineage`] names the directory that it misses, and its caller reads that one, from a shard or from a cache. The caller also chooses which parent
-//! counts: the present one, the [last one](pb::DirectoryPlaces::last_parent), or [that of an instant](pb::DirectoryPlaces::parent_at).
+//! A [`Lineage`] names the directory that it misses, and its caller reads that one, from a shard or from a
+//! cache. The caller also chooses which parent counts: the present one, the [last
+//! one](pb::DirectoryPlaces::last_parent), or [that of an instant](pb::DirectoryPlaces::parent_at).
 
 use std::collections::BTreeSet;
 
@@ -31,8 +32,8 @@ impl Lineage {
 
     /// The directory to add next, up to and including the root.
     pub fn missing(&self) -> Option<InodeId> {
-        // The root is its own parent, and a removed directory has none. Others come by again if directories above them are moved
-        // meanwhile.
+        // The root is its own parent, and a removed directory has none. Others come by again if directories
+        // above them are moved meanwhile.
         Some(self.next).filter(|next| !next.is_null() && !self.passed.contains(next))
     }
 
@@ -75,7 +76,8 @@ impl Lineage {
         self.reaches(InodeId::ROOT)
     }
 
-    /// Whether the directory is `top`, or below it. `None`: the lineage breaks off before it knows, so a guard must refuse.
+    /// Whether the directory is `top`, or below it. `None`: the lineage breaks off before it knows, so a
+    /// guard must refuse.
     pub fn is_within(&self, top: InodeId) -> Option<bool> {
         let is_within = self.reaches(top);
         (is_within || self.reaches_root()).then_some(is_within)

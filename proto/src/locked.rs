@@ -1,4 +1,5 @@
-//! Locked snapshots (BK-7, ADR 0061) and object locks (ADR 0081): which requests a lock concerns, and the words in which all services refuse them.
+//! Locked snapshots (BK-7, ADR 0061) and object locks (ADR 0081): which requests a lock concerns, and the
+//! words in which all services refuse them.
 
 use crate::pb::{self, crossdir_request, shard_request, write_op};
 use crate::time::Time;
@@ -56,7 +57,8 @@ impl pb::PutPin {
     }
 }
 
-/// Why a login is refused what it may otherwise do. `purpose` is what the request is for, and `lock` says what is locked.
+/// Why a login is refused what it may otherwise do. `purpose` is what the request is for, and `lock` says
+/// what is locked.
 pub fn needs_secret(purpose: &str, lock: &str) -> String {
     format!("permission denied: {purpose} needs the cluster secret (--secret-file), because {lock}")
 }
@@ -69,7 +71,8 @@ impl write_op::Op {
 }
 
 impl shard_request::Op {
-    /// Whether a client that has the cluster secret sends it along. Only by that does an open cluster know its janitor.
+    /// Whether a client that has the cluster secret sends it along. Only by that does an open cluster know
+    /// its janitor.
     pub fn shows_secret(&self) -> bool {
         let ends_loans = |op: &pb::WriteOp| op.op.as_ref().is_some_and(write_op::Op::ends_loans);
         self.needs().secret || matches!(self, Self::Write(write) if write.ops.iter().any(ends_loans))
@@ -77,7 +80,8 @@ impl shard_request::Op {
 }
 
 impl crossdir_request::Op {
-    /// As [`shard_request::Op::shows_secret`]. It spares each removal of the collector a request to the registry.
+    /// As [`shard_request::Op::shows_secret`]. It spares each removal of the collector a request to the
+    /// registry.
     pub fn shows_secret(&self) -> bool {
         let collects = |removal: &pb::Removal| removal.pins_read_at != 0;
         self.needs().secret

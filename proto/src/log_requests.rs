@@ -25,8 +25,8 @@ impl pb::ReadLog {
 }
 
 impl pb::SkipNumbers {
-    /// How many ids of each kind are left out. More than [`RESTORES_MAX`](crate::limits::RESTORES_MAX) restores may use up the short
-    /// counters, and never bring those of 64 bits near their end.
+    /// How many ids of each kind are left out. More than [`RESTORES_MAX`](crate::limits::RESTORES_MAX)
+    /// restores may use up the short counters, and never bring those of 64 bits near their end.
     pub fn count(&self) -> u64 {
         match self.restores {
             0 => SKIPPED_NUMBERS,

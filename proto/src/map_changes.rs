@@ -1,4 +1,5 @@
-//! A cluster map without the rows that its asker has. Every daemon watches the map, so whole ones would fill the registry's link.
+//! A cluster map without the rows that its asker has. Every daemon watches the map, so whole ones would fill
+//! the registry's link.
 
 use crate::pb;
 

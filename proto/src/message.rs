@@ -1,11 +1,12 @@
 //! Encodes and decodes messages with code that is compiled once.
 //!
-//! The methods of [`prost::Message`] are generic over the buffer, and the compiler makes generic code again in each crate that calls
-//! it. For the messages here, that would be up to 400 KB in one crate. The methods of [`Message`] have the same names and fixed
-//! types of buffers, so their code is in this crate only.
+//! The methods of [`prost::Message`] are generic over the buffer, and the compiler makes generic code again
+//! in each crate that calls it. For the messages here, that would be up to 400 KB in one crate. The methods
+//! of [`Message`] have the same names and fixed types of buffers, so their code is in this crate only.
 //!
-//! Two kinds of messages are not in the list below. gRPC encodes and decodes requests and replies with `codec.rs`. What stores send
-//! each other is known to the consensus crate alone, which uses prost's methods to write it straight into its frames.
+//! Two kinds of messages are not in the list below. gRPC encodes and decodes requests and replies with
+//! `codec.rs`. What stores send each other is known to the consensus crate alone, which uses prost's methods
+//! to write it straight into its frames.
 
 use bytes::Bytes;
 use prost::DecodeError;
@@ -34,7 +35,8 @@ pub trait Message: Default {
     fn encoded_len(&self) -> usize;
 }
 
-// If a method was inlined, the caller's crate would compile the generic code that it calls. So the methods are never inlined.
+// If a method was inlined, the caller's crate would compile the generic code that it calls. So the methods
+// are never inlined.
 macro_rules! messages {
     ($($name:ident)*) => {$(
         impl Message for pb::$name {

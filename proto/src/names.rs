@@ -12,7 +12,8 @@ pub const MOVER: &[u8] = b"-mover";
 pub const MOVER_KEY: &str = "alive";
 /// The directory that has the multipart uploads of S3.
 pub const UPLOADS: &str = ".eggs-uploads";
-/// An empty directory at the top of an export's bucket. Its marker says which copy of the cluster writes there.
+/// An empty directory at the top of an export's bucket. Its marker says which copy of the cluster writes
+/// there.
 pub const EXPORT_OWNER: &str = ".eggs-export";
 /// An extended attribute of a bucket: its lifecycle rules.
 pub const LIFECYCLE: &str = "eggs.s3.lifecycle";
@@ -24,7 +25,8 @@ pub const MOVING: &str = ".eggs-moving-";
 /// Ends the second name of an S3 key. The object `a` has that name while a directory has the name `a`.
 pub const BESIDE: &[u8] = b"\x01\xff";
 
-/// The second name of a key for its first, and the first for its second. `None`: that would not be a valid name.
+/// The second name of a key for its first, and the first for its second. `None`: that would not be a valid
+/// name.
 pub fn other_of_key(name: &[u8]) -> Option<Vec<u8>> {
     let other = name.strip_suffix(BESIDE).map_or_else(|| [name, BESIDE].concat(), <[u8]>::to_vec);
     validate(&other).is_ok().then_some(other)

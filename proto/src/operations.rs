@@ -1,12 +1,13 @@
-//! Every operation of a shard, once: who may ask for it, what else depends on nothing but the operation, and the function of `shard/core`
-//! that runs it.
+//! Every operation of a shard, once: who may ask for it, what else depends on nothing but the operation, and
+//! the function of `shard/core` that runs it.
 //!
-//! A new operation is a message in `shard.proto` and a line here. Without the line it does not compile, nor does a write without its
-//! level in `shard/core/src/level.rs`. The tables are macros because clients need the permissions, but do not have the functions: each
-//! crate passes a macro that makes what it needs of the table.
+//! A new operation is a message in `shard.proto` and a line here. Without the line it does not compile, nor
+//! does a write without its level in `shard/core/src/level.rs`. The tables are macros because clients need
+//! the permissions, but do not have the functions: each crate passes a macro that makes what it needs of the
+//! table.
 //!
-//! Who may ask is a constant of [`Needs`], and what an operation is for is one of `access::purpose`. For a few operations both depend on
-//! what they ask for.
+//! Who may ask is a constant of [`Needs`], and what an operation is for is one of `access::purpose`. For a
+//! few operations both depend on what they ask for.
 
 use crate::access::{Needs, Role, purpose};
 use crate::locked::{BREAKING_LOCKS, breaks_locks};
@@ -14,8 +15,9 @@ use crate::pb::{self, PolicyKind, shard_request, write_op};
 
 /// What shards are asked.
 ///
-/// First what one shard answers from its rows: operation, its name in metrics, how a host reads the present for it (a `Present` of
-/// `shard/core`), who may ask, and the function. Then what the service answers in its own way.
+/// First what one shard answers from its rows: operation, its name in metrics, how a host reads the present
+/// for it (a `Present` of `shard/core`), who may ask, and the function. Then what the service answers in its
+/// own way.
 #[macro_export]
 macro_rules! shard_requests {
     ($with:ident) => {
@@ -63,9 +65,10 @@ macro_rules! shard_requests {
 
 /// What changes a shard, as the operations of a `Write`.
 ///
-/// First what clients ask for: operation, who may ask, what it is for, what becomes of it while a disk with the metadata is almost full,
-/// and the function. Then what only daemons ask for, and the steps of the coordinator's transactions. Both need the secret, and a full disk
-/// does not stop them. A shard remembers the outcome of a step under its number, which is the one that it has in `WriteOp`.
+/// First what clients ask for: operation, who may ask, what it is for, what becomes of it while a disk with
+/// the metadata is almost full, and the function. Then what only daemons ask for, and the steps of the
+/// coordinator's transactions. Both need the secret, and a full disk does not stop them. A shard remembers
+/// the outcome of a step under its number, which is the one that it has in `WriteOp`.
 #[macro_export]
 macro_rules! shard_writes {
     ($with:ident) => {
@@ -175,7 +178,8 @@ macro_rules! shard_writes {
 }
 
 impl shard_request::Op {
-    /// Whether a grant can stand in for a role in the cluster. The other operations show or change more than an area has.
+    /// Whether a grant can stand in for a role in the cluster. The other operations show or change more than
+    /// an area has.
     pub fn is_open_to_grants(&self) -> bool {
         use write_op::Op as Write;
         match self {

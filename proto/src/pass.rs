@@ -1,11 +1,13 @@
-//! Passes: who sends a request, in a text that every daemon of the cluster can check without asking another one.
+//! Passes: who sends a request, in a text that every daemon of the cluster can check without asking another
+//! one.
 //!
-//! `NAME:ROLE:NUMBER:EPOCH:MAC`. The MAC is keyed BLAKE3 of what is before it, under a key that follows from the cluster secret. If the user
-//! has grants, they come before the MAC, as in `:0r,7w,9a`: each is an area and the first letter of a role. Daemons of 0.2.0 refuse such a
-//! pass, and one with the role `none`.
+//! `NAME:ROLE:NUMBER:EPOCH:MAC`. The MAC is keyed BLAKE3 of what is before it, under a key that follows from
+//! the cluster secret. If the user has grants, they come before the MAC, as in `:0r,7w,9a`: each is an area
+//! and the first letter of a role. Daemons of 0.2.0 refuse such a pass, and one with the role `none`.
 //!
-//! From level 4 on, `~ID~WAYS~OWNER~LOWERED` follows the name: `ann~3~8000000000000000,8000000000000101~1000.100~0`. Block services of 0.3.0
-//! may still run then. They take all that for the name, and accept the pass.
+//! From level 4 on, `~ID~WAYS~OWNER~LOWERED` follows the name:
+//! `ann~3~8000000000000000,8000000000000101~1000.100~0`. Block services of 0.3.0 may still run then. They
+//! take all that for the name, and accept the pass.
 //!
 //! A pass ends by the count of [`Access::epoch`], not by a clock (WI-10).
 
@@ -38,8 +40,8 @@ pub struct Pass {
     pub number: u64,
     pub epoch: u64,
     pub grants: Vec<Grant>,
-    /// As in [`UserRow`](crate::pb::UserRow). 0 below level 4: then the fields from here on are not signed, since stores of 0.3.0 would
-    /// take them for a part of the name.
+    /// As in [`UserRow`](crate::pb::UserRow). 0 below level 4: then the fields from here on are not signed,
+    /// since stores of 0.3.0 would take them for a part of the name.
     pub id: u64,
     /// The directories that lead or led to its areas, in ascending order. Empty if it may read everything.
     pub ways: Vec<u64>,
@@ -237,7 +239,8 @@ mod tests {
         assert_eq!(good(12, &[4]), (true, true));
         assert_eq!(good(13, &[]), (false, true));
         assert_eq!(good(9, &[3]), (false, true));
-        // The registry was replaced by one that counts from the beginning, or this daemon has not heard from it yet.
+        // The registry was replaced by one that counts from the beginning, or this daemon has not heard from
+        // it yet.
         assert_eq!(good(0, &[]), (true, true));
     }
 

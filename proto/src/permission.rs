@@ -1,7 +1,7 @@
 //! What the operations of the coordinator and the registry need, and the calls of the block services.
 //!
-//! Every operation is named here, and none by a wildcard: one that is added to a service does not compile before it is (WI-8). Those of
-//! shards are in [`operations`](crate::operations).
+//! Every operation is named here, and none by a wildcard: one that is added to a service does not compile
+//! before it is (WI-8). Those of shards are in [`operations`](crate::operations).
 
 use crate::access::{Caller, Needs, Role, purpose};
 use crate::locked::{BREAKING_LOCKS, breaks_locks};
@@ -117,8 +117,8 @@ impl registry_request::Op {
         }
     }
 
-    /// Whether a user may ask for it without the role in the cluster that it [`needs`](Self::needs). The registry then answers only what
-    /// concerns that user (RG-37).
+    /// Whether a user may ask for it without the role in the cluster that it [`needs`](Self::needs). The
+    /// registry then answers only what concerns that user (RG-37).
     pub fn is_open_to(&self, caller: &Caller) -> bool {
         let needs = self.needs();
         self.is_delegated_to(caller)
@@ -191,8 +191,8 @@ impl registry_request::Op {
     }
 }
 
-/// What a call of the block services needs, and what it is for, in refusals. What changes a block also carries a proof, which was made
-/// with the key of its disk.
+/// What a call of the block services needs, and what it is for, in refusals. What changes a block also
+/// carries a proof, which was made with the key of its disk.
 ///
 /// `None`: the call has no line here. It is answered to nobody, so a new one cannot be forgotten.
 pub fn of_block_call(name: &str) -> Option<(Needs, &'static str)> {

@@ -1,9 +1,9 @@
 //! Policies: defaults, inheritance, validity.
 //!
 //! Defaults (docs/internals/adr/0004): a file of at most 4 KiB lives in the metadata (one request, one fsync;
-//! a block would cost six); up to 64 KiB it is mirrored three times (three small writes are cheaper
-//! than six tiny ones); above that RS(4,2) in spans of up to 64 MiB (1.5 × space, any two disks may
-//! be lost, a span's buffers stay bounded in a client). From level 5 on, those numbers and the class follow the drives: see
+//! a block would cost six); up to 64 KiB it is mirrored three times (three small writes are cheaper than six
+//! tiny ones); above that RS(4,2) in spans of up to 64 MiB (1.5 × space, any two disks may be lost, a span's
+//! buffers stay bounded in a client). From level 5 on, those numbers and the class follow the drives: see
 //! [`complete`].
 
 mod usual;
@@ -24,12 +24,14 @@ pub const DEFAULT_MIRROR_BYTES: u32 = 64 << 10;
 pub const DEFAULT_SPAN_BYTES: u32 = 64 << 20;
 pub const DEFAULT_CELL_BYTES: u32 = 256 << 10;
 
-/// Fitted spans up to this size are mirrored. A hard disk reads 256 KiB in a sixth of the time of a seek, and a stripe costs four seeks.
+/// Fitted spans up to this size are mirrored. A hard disk reads 256 KiB in a sixth of the time of a seek, and
+/// a stripe costs four seeks.
 pub fn mirror_bytes_max(storage_class: u32) -> u32 {
     if storage_class == u32::from(crate::limits::CLASS_HDD) { 256 << 10 } else { DEFAULT_MIRROR_BYTES }
 }
 
-/// What holds below level 5 where nothing is set: every field is present but `retention`, whose words [`crate::retention`] inherits.
+/// What holds below level 5 where nothing is set: every field is present but `retention`, whose words
+/// [`crate::retention`] inherits.
 pub fn defaults() -> Policies {
     Policies {
         snapshot: Some(SnapshotPolicy::default()),
@@ -98,7 +100,8 @@ pub fn share(policies: &Policies) -> Option<bool> {
     policies.retention.as_ref()?.share
 }
 
-/// Whether new files may have pieces where these policies hold. Programs before level 3 cannot read such files.
+/// Whether new files may have pieces where these policies hold. Programs before level 3 cannot read such
+/// files.
 pub fn shares(policies: &Policies) -> bool {
     share(policies) == Some(true)
 }
@@ -113,7 +116,8 @@ pub fn set_share(own: &mut Policies, share: Option<bool>) {
 
 /// Gathers the policies that apply in a directory: its own policies, and the inherited ones.
 ///
-/// Read the directory that [`Inherited::missing`] names, and pass it to [`Inherited::add`], until none is missing.
+/// Read the directory that [`Inherited::missing`] names, and pass it to [`Inherited::add`], until none is
+/// missing.
 #[derive(Debug, Clone)]
 pub struct Inherited {
     /// The policies gathered so far, without the defaults.

@@ -1,6 +1,8 @@
-//! Every property of a file, what it belongs to, and who gets it: a new name, a new version or a copy (ADR 0059).
+//! Every property of a file, what it belongs to, and who gets it: a new name, a new version or a copy (ADR
+//! 0059).
 //!
-//! Shards call [`Permissions::of_replacement`] and [`drop_notes`] in `apply`, so a change of their results needs a new level.
+//! Shards call [`Permissions::of_replacement`] and [`drop_notes`] in `apply`, so a change of their results
+//! needs a new level.
 
 use std::collections::BTreeSet;
 
@@ -23,9 +25,11 @@ pub const USER: &str = "user.";
 /// The umask of a writer that has none of its own.
 pub const USUAL_UMASK: u32 = 0o022;
 
-/// Ends the JSON of a [`RECORD`] whose object has no notes beyond those in [`NOTED`]. An empty `NOTED` would take more bytes.
+/// Ends the JSON of a [`RECORD`] whose object has no notes beyond those in [`NOTED`]. An empty `NOTED` would
+/// take more bytes.
 const END_OF_NEWER_RECORD: &[u8] = br#","v":1}"#;
-/// Objects of 0.3.0 lack [`NOTED`]. These are the names under which clients keep times and checksums of the contents.
+/// Objects of 0.3.0 lack [`NOTED`]. These are the names under which clients keep times and checksums of the
+/// contents.
 const USUAL_NOTES: [&str; 8] =
     ["mtime", "file-mtime", "md5chksum", "md5", "sha256", "crc32", "s3cmd-attrs", "mc-attrs"];
 const FINGERPRINT_DIGITS: usize = 16;
@@ -127,8 +131,8 @@ pub struct Permissions {
 }
 
 impl Permissions {
-    /// Those of an upload that replaces this file. The setuid and setgid bits go, as they do at a write: the uploader's program must
-    /// not run with the owner's rights.
+    /// Those of an upload that replaces this file. The setuid and setgid bits go, as they do at a write: the
+    /// uploader's program must not run with the owner's rights.
     #[must_use]
     pub fn of_replacement(mut self) -> Permissions {
         self.xattrs.retain(|(name, _)| belongs_to_name(name));
@@ -143,8 +147,8 @@ impl Permissions {
         Permissions { mode, uid, gid, xattrs }
     }
 
-    /// Those of a copy that `put` or a plain `cp` makes below this directory. What was chosen for the original stays: its ACLs, and
-    /// a group other than that of the user who copies.
+    /// Those of a copy that `put` or a plain `cp` makes below this directory. What was chosen for the
+    /// original stays: its ACLs, and a group other than that of the user who copies.
     #[must_use]
     pub fn of_copy(&self, mut original: Permissions, kind: InodeType, own_gid: u32) -> Permissions {
         original.xattrs.retain(|(name, _)| belongs_to_name(name));
@@ -184,8 +188,8 @@ impl Creation {
     }
 }
 
-/// What a modification time adds to the age of a file, for `Last-Modified` and for expiry. `touch` counts, and so does a copy onto itself.
-/// A time in the future does not: later contents could not pass it.
+/// What a modification time adds to the age of a file, for `Last-Modified` and for expiry. `touch` counts,
+/// and so does a copy onto itself. A time in the future does not: later contents could not pass it.
 pub fn touched_at(mtime: Time, changed_at: Time) -> Time {
     let mtime = Time(mtime.0.cast_signed().max(0).cast_unsigned());
     let is_future = mtime.0 > changed_at.0.saturating_add(CLOCK_AHEAD_NS);
@@ -196,8 +200,9 @@ fn belongs_to_name(xattr: &[u8]) -> bool {
     Property::of_xattr(xattr).scope() == Scope::Name
 }
 
-/// The attribute that marks the `user.*` attributes among these as notes, if there are any. It has a fingerprint of each name and value,
-/// so an attribute to which a user gives another value is the user's own from then on.
+/// The attribute that marks the `user.*` attributes among these as notes, if there are any. It has a
+/// fingerprint of each name and value, so an attribute to which a user gives another value is the user's own
+/// from then on.
 pub fn noted(metadata: &[(Bytes, Bytes)]) -> Option<(Bytes, Bytes)> {
     let notes = metadata.iter().filter(|(name, _)| name.starts_with(USER.as_bytes()));
     let fingerprints = notes.map(fingerprint).collect::<BTreeSet<_>>();

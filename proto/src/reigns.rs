@@ -1,4 +1,5 @@
-//! Tells a cluster from an image of its machines (ADR 0085). Buckets store the latest [`pb::Reign`], which an older image lacks.
+//! Tells a cluster from an image of its machines (ADR 0085). Buckets store the latest [`pb::Reign`], which an
+//! older image lacks.
 
 use crate::pb;
 use crate::tiers::REIGNS_MAX;
@@ -13,7 +14,8 @@ pub fn parse(text: &str) -> Option<pb::Reign> {
     Some(pb::Reign { began_at: began_at.parse().ok()?, noted_at: noted_at.parse().ok()? })
 }
 
-/// Whether the cluster with these `reigns` has stored `noted`. A bucket that was away for long may have one that it has forgotten.
+/// Whether the cluster with these `reigns` has stored `noted`. A bucket that was away for long may have one
+/// that it has forgotten.
 pub fn is_known(noted: pb::Reign, reigns: &[pb::Reign]) -> bool {
     let is_forgotten =
         reigns.len() >= REIGNS_MAX && reigns.iter().all(|reign| noted.noted_at < reign.began_at);

@@ -1,7 +1,9 @@
-//! How much of the past of a directory is kept: the words of that policy, how they are inherited, and how they change.
+//! How much of the past of a directory is kept: the words of that policy, how they are inherited, and how
+//! they change.
 //!
-//! `keep` is a time, `versions` a number of old versions of one name, `daily` and `weekly` are snapshots. Each word is inherited by
-//! itself, so that `versions=100` on a directory leaves its parent's `keep` in force. What goes by them is decided in `janitor/core`.
+//! `keep` is a time, `versions` a number of old versions of one name, `daily` and `weekly` are snapshots.
+//! Each word is inherited by itself, so that `versions=100` on a directory leaves its parent's `keep` in
+//! force. What goes by them is decided in `janitor/core`.
 
 use crate::limits::{FORMER_KEPT_MAX, POLICY_DELAY, VERSIONS_MAX};
 use crate::pb::{DirectoryPlaces, FormerKept, Kept, Policies, Retention, SnapshotPolicy, Versioning};
@@ -11,7 +13,8 @@ use crate::time::Time;
 pub const ALL_TIME: u64 = u64::MAX;
 /// The value of `versions` for all of them.
 pub const ALL_VERSIONS: u32 = u32::MAX;
-/// The number of the field `locked` in [`Kept`]. It is no [`Word`], because released programs match all of those.
+/// The number of the field `locked` in [`Kept`]. It is no [`Word`], because released programs match all of
+/// those.
 pub const LOCKED: u32 = 270;
 /// A year of days, ten years of weeks.
 const DAILY_MAX: u32 = 366;
@@ -69,8 +72,8 @@ impl Word {
     }
 }
 
-/// A word that says how long files and their versions last, by the number of its field in [`Kept`]. Its value is in nanoseconds. These are
-/// apart from [`Word`], because released programs match all of those.
+/// A word that says how long files and their versions last, by the number of its field in [`Kept`]. Its value
+/// is in nanoseconds. These are apart from [`Word`], because released programs match all of those.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u32)]
 #[non_exhaustive]
@@ -131,14 +134,15 @@ impl Lifetime {
     }
 }
 
-/// Whether a directory has a policy that 0.1.0 stored, and no other. It had no effect then, so everything is kept until the policy
-/// is set again.
+/// Whether a directory has a policy that 0.1.0 stored, and no other. It had no effect then, so everything is
+/// kept until the policy is set again.
 pub fn keeps_all(own: &Policies) -> bool {
     own.snapshot.is_some() && own.retention.is_none()
 }
 
 impl DirectoryPlaces {
-    /// See [`keeps_all`]. That field is also set beside `versioning`, so that janitors of 0.3.0 leave the versions alone.
+    /// See [`keeps_all`]. That field is also set beside `versioning`, so that janitors of 0.3.0 leave the
+    /// versions alone.
     pub fn has_policy_of_0_1_0(&self) -> bool {
         self.keeps_all && self.retention.is_none()
     }
@@ -149,7 +153,8 @@ pub fn of_scratch() -> Kept {
     Kept { keep_ns: Some(0), ..Kept::default() }
 }
 
-/// Whether a directory was made as a scratch directory. Where an admin has set `keep`, `snapshot` says the same.
+/// Whether a directory was made as a scratch directory. Where an admin has set `keep`, `snapshot` says the
+/// same.
 pub fn is_scratch(own: &Policies) -> bool {
     own.snapshot.is_none() && own.retention.as_ref().is_some_and(|own| own.kept == Some(of_scratch()))
 }
@@ -214,8 +219,9 @@ pub fn validate(kept: &Kept) -> Result<(), String> {
     Ok(())
 }
 
-/// A directory's own policy after a change: `set` where it says something, without the words of `unset`. What held until `now` goes on
-/// to hold for [`POLICY_DELAY`]; with `at_once` not for the words that change. `None`: it has no policy of its own any more.
+/// A directory's own policy after a change: `set` where it says something, without the words of `unset`. What
+/// held until `now` goes on to hold for [`POLICY_DELAY`]; with `at_once` not for the words that change.
+/// `None`: it has no policy of its own any more.
 ///
 /// # Errors
 /// It was changed too often lately.
@@ -287,7 +293,8 @@ pub fn changed_with(
     Ok((retention != Retention::default()).then_some(retention))
 }
 
-/// Makes the former policies that still count hold `until` a later time. `expire` ends no history, so it waits only for its day.
+/// Makes the former policies that still count hold `until` a later time. `expire` ends no history, so it
+/// waits only for its day.
 pub fn prolong(own: &mut Retention, until: u64, now: Time) {
     let expire_ns = own.kept.and_then(|kept| kept.expire_ns);
     let mut copies = Vec::new();

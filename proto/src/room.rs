@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use crate::{ShardId, pb};
 
-/// The groups that have a replica on an almost full disk. What is added goes to all replicas, and a store stops when it cannot write
-/// its log. So one such replica is enough to refuse it.
+/// The groups that have a replica on an almost full disk. What is added goes to all replicas, and a store
+/// stops when it cannot write its log. So one such replica is enough to refuse it.
 #[derive(Debug, Clone, Default)]
 pub struct FullHosts(BTreeMap<u32, String>);
 

@@ -1,7 +1,7 @@
 //! The list of what can be set on a directory, and who may end it (ADR 0058).
 //!
-//! A setting belongs to the inode of its directory. `client/src/settings/` finds settings, and hands them over when another inode takes
-//! that place.
+//! A setting belongs to the inode of its directory. `client/src/settings/` finds settings, and hands them
+//! over when another inode takes that place.
 
 use crate::access::Role;
 use crate::pb::change_handover::Change;
@@ -55,8 +55,8 @@ impl Setting {
     }
 }
 
-/// Refuses a caller who may not unset all of a directory's `own` policies, and so may not remove the directory. `role_in` gives the caller's
-/// role for a list of areas.
+/// Refuses a caller who may not unset all of a directory's `own` policies, and so may not remove the
+/// directory. `role_in` gives the caller's role for a list of areas.
 ///
 /// # Errors
 /// The reason, for people.
@@ -80,7 +80,8 @@ pub fn check_may_end(
     Err(format!("permission denied: this would end {what}"))
 }
 
-/// The key in which `eggsctl sync --follow` records its source. While a directory has it, nothing expires there.
+/// The key in which `eggsctl sync --follow` records its source. While a directory has it, nothing expires
+/// there.
 pub const FOLLOWER_KEY: &str = ".follow";
 /// Begins the names of the snapshots that `eggsctl sync --follow` makes after each round.
 const FOLLOWER_SNAPSHOT: &str = "follow-";

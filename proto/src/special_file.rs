@@ -1,11 +1,12 @@
-//! Pipes, sockets and devices: names that lead to no contents. The kernel of the host where a program opens one does the rest.
+//! Pipes, sockets and devices: names that lead to no contents. The kernel of the host where a program opens
+//! one does the rest.
 
 use std::fmt;
 
 /// What mknod(2) makes, other than a regular file.
 ///
-/// It has the id of a file, with this number in bits 52–49. Programs of 0.1.0 refuse a whole listing if they do not know the type of one
-/// entry, so to them it is an empty file.
+/// It has the id of a file, with this number in bits 52–49. Programs of 0.1.0 refuse a whole listing if they
+/// do not know the type of one entry, so to them it is an empty file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum SpecialFile {

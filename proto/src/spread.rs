@@ -1,7 +1,7 @@
 //! How the blocks of a span are spread over failure domains, drives and disks, and what loss it survives.
 //!
-//! A span is *under-spread* if two of its blocks share a failure domain. That is harmless while its parity covers the loss of any one
-//! domain: the span is *crowded*. Otherwise it is *exposed*.
+//! A span is *under-spread* if two of its blocks share a failure domain. That is harmless while its parity
+//! covers the loss of any one domain: the span is *crowded*. Otherwise it is *exposed*.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,8 @@ pub fn domain_id(name: &str) -> u64 {
     hash(name.bytes())
 }
 
-/// What a map says of where new blocks can go: the disks, their domains and drives, and whether they take blocks.
+/// What a map says of where new blocks can go: the disks, their domains and drives, and whether they take
+/// blocks.
 pub fn disks_hash(disks: &[pb::BlockServiceInfo]) -> u64 {
     let each = disks.iter().map(|disk| {
         let takes_blocks = u8::from(flags::writable(disk.flags) && !disk.read_only);
@@ -25,8 +26,8 @@ pub fn disks_hash(disks: &[pb::BlockServiceInfo]) -> u64 {
     each.fold(0, u64::wrapping_add)
 }
 
-/// Whether spreading can use a disk: it takes blocks and has more than its reserve. The janitor and the registry must agree on this,
-/// or health would wait for moves that never come.
+/// Whether spreading can use a disk: it takes blocks and has more than its reserve. The janitor and the
+/// registry must agree on this, or health would wait for moves that never come.
 pub fn has_room(flags: u32, read_only: bool, available_bytes: u64, capacity_bytes: u64) -> bool {
     flags::writable(flags) && !read_only && available_bytes > capacity_bytes / DISK_RESERVE_SHARE
 }
@@ -83,8 +84,8 @@ impl FromIterator<(u64, u64)> for pb::DiskDomains {
     }
 }
 
-/// The shape of a span, and the failure domains that expose it. `None`: it has no blocks on disks. A disk whose domain is not known shares
-/// it with no other.
+/// The shape of a span, and the failure domains that expose it. `None`: it has no blocks on disks. A disk
+/// whose domain is not known shares it with no other.
 pub fn shape<D: Ord>(span: &pb::Span, domain_of: impl Fn(u64) -> Option<D>) -> Option<(pb::Shape, Vec<D>)> {
     shape_on_drives(span, domain_of, |disk| disk)
 }
@@ -158,10 +159,12 @@ impl pb::Shape {
         if self.on_drives.is_empty() { &self.on_disks } else { &self.on_drives }
     }
 
-    /// Whether failure domains with so many `disks` have a place for a block of the fullest domain, in one with at least two fewer.
+    /// Whether failure domains with so many `disks` have a place for a block of the fullest domain, in one
+    /// with at least two fewer.
     ///
-    /// Without such a place, every domain has at most one block fewer than the fullest, or a block on each of its disks. This returns
-    /// `true` if the span has too few blocks for that. `false` is exact only if all of its blocks are on these disks.
+    /// Without such a place, every domain has at most one block fewer than the fullest, or a block on each of
+    /// its disks. This returns `true` if the span has too few blocks for that. `false` is exact only if all
+    /// of its blocks are on these disks.
     pub fn can_be_evened(&self, disks: &[u32]) -> bool {
         let Some(&most) = self.in_domains.first() else { return false };
         let fullest = self.in_domains.iter().filter(|&&count| count == most).count() as u64;

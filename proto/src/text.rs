@@ -1,6 +1,7 @@
 //! Counts, sizes and durations for people, so that daemons and commands write them the same way.
 //!
-//! Sizes and durations are rounded. Text that must be parsed again, like that of a policy, is written beside its parser.
+//! Sizes and durations are rounded. Text that must be parsed again, like that of a policy, is written beside
+//! its parser.
 
 /// A number with its singular or plural: `1 disk takes`, `2 disks take`.
 pub fn count(number: u64, one: &str, many: &str) -> String {
@@ -20,8 +21,8 @@ pub fn size(bytes: u64) -> String {
     bytesize::ByteSize(bytes).display().iec().to_string()
 }
 
-/// The date of a day that is counted from 1970, as in `2026-12-21` (H. Hinnant, "chrono-compatible low-level date
-/// algorithms").
+/// The date of a day that is counted from 1970, as in `2026-12-21` (H. Hinnant, "chrono-compatible low-level
+/// date algorithms").
 pub fn date(days: u64) -> String {
     let shifted = days + 719_468;
     let era = shifted / 146_097;
@@ -47,7 +48,8 @@ pub fn duration(seconds: u64) -> String {
     in_one_unit(seconds, [" s", " min", " h", " days"])
 }
 
-/// A duration with its unit in full, which nobody can take for another one: `6 minutes`, `6 months`, `400 days`. It is rounded.
+/// A duration with its unit in full, which nobody can take for another one: `6 minutes`, `6 months`,
+/// `400 days`. It is rounded.
 #[doc(hidden)]
 pub fn period(seconds: u64) -> String {
     const DAY: u64 = 86_400;

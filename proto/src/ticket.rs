@@ -1,10 +1,12 @@
 //! Tickets: rights to what lists no areas (ADR 0055).
 //!
-//! A block service does not know the file of a block. A lender may be outside the area of its borrower. An identity may have no inode any
-//! more. So a shard that answers a user with grants adds a ticket for each of these, and the user's requests show them.
+//! A block service does not know the file of a block. A lender may be outside the area of its borrower. An
+//! identity may have no inode any more. So a shard that answers a user with grants adds a ticket for each of
+//! these, and the user's requests show them.
 //!
-//! A ticket is sealed for the number of its user. It needs no end of its own: a user who loses a grant gets another number. A ticket for an
-//! identity is sealed for the user's id and one area instead, so that locks and new versions there outlast the revoke of another grant.
+//! A ticket is sealed for the number of its user. It needs no end of its own: a user who loses a grant gets
+//! another number. A ticket for an identity is sealed for the user's id and one area instead, so that locks
+//! and new versions there outlast the revoke of another grant.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +24,8 @@ const SHOWN_MAX: usize = 1 << 16;
 /// What a ticket is for.
 pub type Subject = (TicketKind, u64);
 
-/// The area of the grant by which a user writes in an inode that lists `areas`. Of several it is the newest, which more often stays.
+/// The area of the grant by which a user writes in an inode that lists `areas`. Of several it is the newest,
+/// which more often stays.
 pub fn writing_area(grants: &[pb::Grant], areas: &[u64]) -> Option<u64> {
     areas.iter().copied().filter(|&area| granted(grants, &[area]) >= Role::Writer).max()
 }
@@ -78,7 +81,8 @@ impl Office<'_> {
         u64::from_le_bytes(std::array::from_fn(|at| hash.as_bytes()[at]))
     }
 
-    /// The area of a good ticket for an identity; 0 if it is sealed for the number. Clients of 0.3.0 do not say which it is.
+    /// The area of a good ticket for an identity; 0 if it is sealed for the number. Clients of 0.3.0 do not
+    /// say which it is.
     fn area_of(&self, ticket: &pb::Ticket) -> Option<u64> {
         if ticket.seal == self.seal((TicketKind::TicketIdentity, ticket.subject)) {
             return Some(0);
@@ -133,7 +137,8 @@ impl Office<'_> {
         })
     }
 
-    /// The tickets for an answer, which has only what the caller may see. Those that the caller does not need are left out.
+    /// The tickets for an answer, which has only what the caller may see. Those that the caller does not need
+    /// are left out.
     pub fn issue(&self, reply: &Reply) -> Vec<pb::Ticket> {
         let everywhere = self.caller.role_in(&[]);
         if everywhere >= Role::Writer || self.caller.grants().is_empty() {

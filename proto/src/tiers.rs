@@ -1,7 +1,7 @@
 //! Spans in buckets, and the policies that move them there (ADR 0050).
 //!
-//! A span is on disks, in a bucket, or in both. In a bucket it is one block, its *object*. The object of a span on disks is
-//! [`pb::Blocks::copy`].
+//! A span is on disks, in a bucket, or in both. In a bucket it is one block, its *object*. The object of a
+//! span on disks is [`pb::Blocks::copy`].
 
 use crate::limits::{CLASS_CLOUD, LEVEL_NEEDS};
 use crate::pb::{self, Policies, Retention, Tiers};
@@ -23,7 +23,8 @@ pub fn overlap(one: &str, other: &str) -> bool {
     is_in(one, other) || is_in(other, one)
 }
 
-/// The birthmarks of the stores of a registry, as far as they have reported. Empty while hosts may go back to a version without them.
+/// The birthmarks of the stores of a registry, as far as they have reported. Empty while hosts may go back to
+/// a version without them.
 pub fn birthmarks(map: &pb::ClusterMapReply) -> Vec<pb::StoreBirthmark> {
     let stores = map.stores.iter().filter(|store| store.kind() == pb::StoreKind::StoreShuckle);
     let reported = stores.filter(|store| store.birthmark != 0 && map.level >= LEVEL_NEEDS);

@@ -76,8 +76,8 @@ impl HybridClock {
     }
 }
 
-/// The clock of a client. It follows the servers' clocks: requests carry what it heard from them and never the client's own
-/// wall clock, so that a wrong one moves nobody's.
+/// The clock of a client. It follows the servers' clocks: requests carry what it heard from them and never
+/// the client's own wall clock, so that a wrong one moves nobody's.
 ///
 /// `at` is the time of a clock that goes on evenly, since any beginning.
 #[derive(Debug, Clone, Copy, Default)]
@@ -94,8 +94,8 @@ impl ClientClock {
         self.last = (said, at);
     }
 
-    /// The latest time heard, for the headers of requests: what was seen happened before what is asked for now. Unset before
-    /// the first reply.
+    /// The latest time heard, for the headers of requests: what was seen happened before what is asked for
+    /// now. Unset before the first reply.
     pub fn heard(&self) -> Time {
         self.heard
     }

@@ -22,7 +22,8 @@ impl Totals {
                 ..self
             };
         }
-        // Other names keep the contents of a hard link. After the last name, the link's shard reports them as past.
+        // Other names keep the contents of a hard link. After the last name, the link's shard reports them as
+        // past.
         let bytes = if inode.is_link() { 0 } else { self.bytes };
         Totals {
             past_files: self.past_files.wrapping_add(self.files).wrapping_add(self.symlinks),

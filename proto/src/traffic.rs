@@ -1,7 +1,8 @@
 //! Arithmetic on counts of traffic, and the buckets in which latencies are counted.
 //!
-//! Buckets can be added up over daemons and over time, which percentiles cannot. There are two for each power of two, so a percentile is
-//! known to within a half at worst. Samples store them, so their bounds must not change.
+//! Buckets can be added up over daemons and over time, which percentiles cannot. There are two for each power
+//! of two, so a percentile is known to within a half at worst. Samples store them, so their bounds must not
+//! change.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! Which entries are versions of their names, as S3 has them (ADR 0080).
 //!
-//! A version is not a copy: it is an entry of a directory, which the policy `versioning` keeps beyond `keep`. The collector, the gateway and
-//! `eggsctl` all ask here.
+//! A version is not a copy: it is an entry of a directory, which the policy `versioning` keeps beyond `keep`.
+//! The collector, the gateway and `eggsctl` all ask here.
 
 use crate::limits::POLICY_DELAY;
 use crate::pb::{
@@ -14,8 +14,8 @@ use crate::{InodeId, Time};
 /// Why versioning is not suspended or unset.
 pub const LOCK_NEEDS_VERSIONING: &str = "versioning must stay on under the policy object-lock";
 
-/// The most times that versioning is turned on or suspended in one directory. Every walk below it carries these instants. The number is odd,
-/// so that it can always be turned on.
+/// The most times that versioning is turned on or suspended in one directory. Every walk below it carries
+/// these instants. The number is odd, so that it can always be turned on.
 const CHANGES_MAX: usize = 255;
 
 impl Versioning {
@@ -34,8 +34,8 @@ impl Versioning {
         if self.ends_at == 0 { Time::MAX } else { Time(self.ends_at) }
     }
 
-    /// What holds in a directory when `far` holds in the one above. Its own policy counts from its first change on, so the versions that
-    /// it had before stay, and keep their ids.
+    /// What holds in a directory when `far` holds in the one above. Its own policy counts from its first
+    /// change on, so the versions that it had before stay, and keep their ids.
     pub(crate) fn inherit(near: Option<Versioning>, far: Option<&Versioning>) -> Option<Versioning> {
         let near = near.filter(|near| near.ends_at == 0);
         let Some(far) = far.filter(|far| far.ends_at == 0) else { return near };
@@ -48,8 +48,8 @@ impl Versioning {
         Some(all)
     }
 
-    /// A directory's own policy after a change. One that is unset keeps its versions for [`POLICY_DELAY`], unless `at_once`. They show again
-    /// if it is set within that time.
+    /// A directory's own policy after a change. One that is unset keeps its versions for [`POLICY_DELAY`],
+    /// unless `at_once`. They show again if it is set within that time.
     ///
     /// # Errors
     /// It was suspended too often.
@@ -107,8 +107,9 @@ impl Versioning {
         !self.changes.partition_point(|&change| change <= instant.0).is_multiple_of(2)
     }
 
-    /// Whether a dead entry has become an old version at its death, and was not dropped since. A file must have lived at some instant at
-    /// which versioning was on. The former name of a directory counts too, since it leads to versions.
+    /// Whether a dead entry has become an old version at its death, and was not dropped since. A file must
+    /// have lived at some instant at which versioning was on. The former name of a directory counts too,
+    /// since it leads to versions.
     pub fn has_kept(&self, entry: &Entry) -> bool {
         let state = entry.state();
         let owns_file = (entry.owned || entry.died_at == 0) && InodeId(entry.target).is_file();

@@ -1,14 +1,15 @@
 //! How mounts and local copies show what S3 knows of an object (ADR 0059).
 //!
-//! Programs copy only extended attributes that they can list, and local file systems store no name that begins with `eggs.`. So these
-//! attributes have aliases among those of users. Nothing removes an alias when its file changes, and editors pass it on. So the
-//! record's alias begins with a stamp, the file's modification time, and holds only for a file with that time.
+//! Programs copy only extended attributes that they can list, and local file systems store no name that
+//! begins with `eggs.`. So these attributes have aliases among those of users. Nothing removes an alias when
+//! its file changes, and editors pass it on. So the record's alias begins with a stamp, the file's
+//! modification time, and holds only for a file with that time.
 //!
-//! A mount stores the stamp, since programs such as rsync and tar set the time last. Until then, the notes *wait*. No reader sees notes
-//! without a record that holds.
+//! A mount stores the stamp, since programs such as rsync and tar set the time last. Until then, the notes
+//! *wait*. No reader sees notes without a record that holds.
 //!
-//! Clients [`settle`] what they read. Shards call [`confirm`], [`drop_waiting`] and [`outdate`] in `apply`, so a change of these needs
-//! a new level.
+//! Clients [`settle`] what they read. Shards call [`confirm`], [`drop_waiting`] and [`outdate`] in `apply`,
+//! so a change of these needs a new level.
 
 use bytes::Bytes;
 
@@ -18,7 +19,8 @@ use crate::properties::{NOTED, RECORD, TAGS, Xattrs, drop_notes, take_notes};
 /// Each stored name with its alias.
 const ALIASES: [(&str, &str); 3] =
     [(RECORD, "user.eggsfs.s3"), (NOTED, "user.eggsfs.s3.noted"), (TAGS, "user.eggsfs.s3.tags")];
-/// Begins the names under which a client passes the hidden notes of an empty file to a mount. No such name is stored.
+/// Begins the names under which a client passes the hidden notes of an empty file to a mount. No such name is
+/// stored.
 pub const HIDDEN: &[u8] = b"eggs.hidden.";
 const SECOND: i64 = 1_000_000_000;
 
@@ -32,7 +34,8 @@ pub fn stored_name(shown: &Bytes) -> Bytes {
     ALIASES.iter().find(|(_, alias)| shown == alias).map_or_else(|| shown.clone(), |&(name, _)| name.into())
 }
 
-/// The value that programs see of the stored attribute `name`. `mtime` is `None` for a directory, which has no contents to describe.
+/// The value that programs see of the stored attribute `name`. `mtime` is `None` for a directory, which has
+/// no contents to describe.
 pub fn shown_value(name: &[u8], settled: &Bytes, mtime: Option<Time>) -> Bytes {
     if name != RECORD.as_bytes() {
         return settled.clone();
@@ -44,7 +47,8 @@ fn stamp(mtime: Option<Time>) -> i64 {
     mtime.map_or(0, |time| time.0.cast_signed())
 }
 
-/// Takes the stamp off a record if the file has that time, or only its seconds, as after tar. Returns false if it has another.
+/// Takes the stamp off a record if the file has that time, or only its seconds, as after tar. Returns false
+/// if it has another.
 pub fn confirm(record: &mut Bytes, mtime: Option<Time>) -> bool {
     let digits = record.iter().take_while(|byte| byte.is_ascii_digit() || **byte == b'-').count();
     let stamped = std::str::from_utf8(&record[..digits]).ok().and_then(|text| text.parse::<i64>().ok());
@@ -79,8 +83,8 @@ pub fn drop_waiting(xattrs: &mut Xattrs, mtime: Time) {
 
 /// Removes the notes of a file that had the time `mtime`, and gets other contents.
 ///
-/// Notes that wait stay, since tar sets them before it writes. [`NOTED`] stays, too: `rsync -X --inplace` sets all short attributes
-/// again after it has written, and only that list shows which of them are notes.
+/// Notes that wait stay, since tar sets them before it writes. [`NOTED`] stays, too: `rsync -X --inplace`
+/// sets all short attributes again after it has written, and only that list shows which of them are notes.
 pub fn outdate(xattrs: &mut Xattrs, mtime: Time) {
     if are_waiting(xattrs, mtime) {
         return;

@@ -1,5 +1,5 @@
-//! Extended attributes: valid names, bounded bytes, sorted by name. The same rules for a coordinator that logs a new directory and
-//! for the shard that makes it.
+//! Extended attributes: valid names, bounded bytes, sorted by name. The same rules for a coordinator that
+//! logs a new directory and for the shard that makes it.
 
 use crate::limits::{XATTR_BYTES_MAX, XATTR_NAME_BYTES_MAX};
 use crate::pb::ExtendedAttribute;

@@ -62,8 +62,8 @@ impl Cluster {
         shard
     }
 
-    /// How many times as much as the mean the fullest shard has, and the share of directories that a shard made alone, in
-    /// percent.
+    /// How many times as much as the mean the fullest shard has, and the share of directories that a shard
+    /// made alone, in percent.
     fn result(&self, what: &str) -> (f64, u64) {
         let fullest = *self.weights.iter().max().unwrap() as f64;
         let uneven = fullest * f64::from(SHARDS) / self.made as f64;

@@ -1,7 +1,8 @@
-//! Messages, fields, enums and calls of a released version are there as they were: other programs and stored rows have them.
+//! Messages, fields, enums and calls of a released version are there as they were: other programs and stored
+//! rows have them.
 //!
-//! `tests/compat/RELEASE/messages.txt` has a line for each. A line that does not hold any more is a broken promise, not a file
-//! to be updated; [`record`] writes that of the next release.
+//! `tests/compat/RELEASE/messages.txt` has a line for each. A line that does not hold any more is a broken
+//! promise, not a file to be updated; [`record`] writes that of the next release.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

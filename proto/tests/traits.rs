@@ -1,15 +1,17 @@
 //! Checks that messages, oneofs and enums keep the traits that they derived in each release.
 //!
-//! prost chooses the traits from a message's fields, so a new field can silently remove one. `tests/compat/RELEASE/traits.txt` has a
-//! line for each type. With `EGGS_COMPAT_RECORD=RELEASE`, the test writes that file for a new release.
+//! prost chooses the traits from a message's fields, so a new field can silently remove one.
+//! `tests/compat/RELEASE/traits.txt` has a line for each type. With `EGGS_COMPAT_RECORD=RELEASE`, the test
+//! writes that file for a new release.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 const CODE: &str = include_str!("../src/generated/eggs.v1.rs");
 
-/// These messages lost `Copy` in 0.4.0, when they gained a list. Programs written for 0.4.0 use those fields, so no version can offer
-/// both. Do not extend this list: put a new list or string into a message that is not `Copy`.
+/// These messages lost `Copy` in 0.4.0, when they gained a list. Programs written for 0.4.0 use those fields,
+/// so no version can offer both. Do not extend this list: put a new list or string into a message that is not
+/// `Copy`.
 const LOST_COPY_IN_0_4_0: [&str; 3] = ["FinishArea", "RaiseEpoch", "Receipt"];
 
 fn releases() -> PathBuf {

@@ -1,4 +1,5 @@
-//! What requests are about, in words for the audit log: changes of the past that only admins may make, and whatever was refused.
+//! What requests are about, in words for the audit log: changes of the past that only admins may make, and
+//! whatever was refused.
 
 use eggs_daemon::audit::{self, Object};
 use eggs_proto::access::Role;
@@ -69,8 +70,9 @@ fn version(directory: u64, entry: Option<&eggs_proto::pb::VersionEntry>) -> Obje
     entry.map_or(Object::Inode("directory", directory), |entry| audit::entry(directory, &entry.name))
 }
 
-/// What the log names after this answer: the changes that only admins may make, or what was refused. One operation of a `Write` may fail
-/// while others do not. A caller without the role is refused for the whole request, and one with grants for single operations.
+/// What the log names after this answer: the changes that only admins may make, or what was refused. One
+/// operation of a `Write` may fail while others do not. A caller without the role is refused for the whole
+/// request, and one with grants for single operations.
 pub(crate) fn made(asked: Vec<Asked>, answer: &Answer) -> Vec<Object> {
     match answer {
         Answer::Write(write) => {

@@ -1,4 +1,5 @@
-//! Fetches from the registry what [`eggs_shard_core::quota`] lacks to admit a write. In a cluster without quotas nothing here runs.
+//! Fetches from the registry what [`eggs_shard_core::quota`] lacks to admit a write. In a cluster without
+//! quotas nothing here runs.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! How requests come to the [`Handler`] by gRPC: one in a call, many over one stream, or several steps of the coordinator together.
+//! How requests come to the [`Handler`] by gRPC: one in a call, many over one stream, or several steps of the
+//! coordinator together.
 
 use std::sync::Arc;
 

@@ -342,8 +342,8 @@ impl Handler {
         registry.check_locks(entries).await.map(Some).map_err(|why| ShardError::Busy.with(why))
     }
 
-    /// Makes garbage wait for a janitor that does not know of backups: one of 0.3.0, or one with an old map (BK-2). Only janitors ask
-    /// for loans.
+    /// Makes garbage wait for a janitor that does not know of backups: one of 0.3.0, or one with an old map
+    /// (BK-2). Only janitors ask for loans.
     fn with_horizon(&self, mut op: Op) -> Result<Op, pb::Error> {
         if let Op::ListGarbage(list) = &mut op
             && list.with_loans
@@ -363,7 +363,8 @@ impl Handler {
         Ok((level >= LEVEL_NEEDS).then_some(registry))
     }
 
-    /// Asks the holder of a directory to let go. If that fails, it is tried again with the next request that is refused.
+    /// Asks the holder of a directory to let go. If that fails, it is tried again with the next request that
+    /// is refused.
     async fn recall(&self, directory: InodeId) {
         let command = move |view: &dyn Table, _| {
             holds::recall_of(view, directory)
@@ -417,8 +418,8 @@ impl Writer {
 }
 
 pub(crate) fn entropy() -> u64 {
-    // The system's source of entropy worked at the start, and does not fail afterwards. A cookie made from the clock
-    // could be guessed, so the only safe reaction is to stop.
+    // The system's source of entropy worked at the start, and does not fail afterwards. A cookie made from
+    // the clock could be guessed, so the only safe reaction is to stop.
     getrandom::u64().unwrap_or_else(|error| {
         tracing::error!(%error, "no entropy from the system");
         std::process::abort()

@@ -38,7 +38,8 @@ struct State {
     holds: SharedHolds,
     /// Shards that are led here, and whose leases may not be read yet.
     unread: BTreeSet<ShardId>,
-    /// The latest `AwaitRecall` of each lease, so `READER_LEASES_MAX` bounds them. To drop a sender wakes its request.
+    /// The latest `AwaitRecall` of each lease, so `READER_LEASES_MAX` bounds them. To drop a sender wakes its
+    /// request.
     kept: BTreeMap<(ShardId, u64), oneshot::Sender<()>>,
     is_stopping: bool,
 }

@@ -82,7 +82,8 @@ impl StoreService for Service {
         grpc::router(self.handler.clone())
     }
 
-    /// Its work is to follow the cluster map, expire leases and files without a writer, raise levels and count spans.
+    /// Its work is to follow the cluster map, expire leases and files without a writer, raise levels and
+    /// count spans.
     fn run<'a>(
         &'a self,
         advertised: &'a str,
@@ -240,8 +241,8 @@ impl Service {
         }
     }
 
-    /// Proposes a command for each shard that is led here and needs one, but for no more than `most`. Returns for how many. If this
-    /// host no longer leads a shard, the command is refused.
+    /// Proposes a command for each shard that is led here and needs one, but for no more than `most`. Returns
+    /// for how many. If this host no longer leads a shard, the command is refused.
     async fn tidy(
         &self,
         most: usize,

@@ -2,8 +2,8 @@
 //! `cargo run -p eggs-shuckle --example dashboard [ADDR:PORT]`.
 //!
 //! Four hosts: one falls silent, one is drained and its shards are on their way, one has a clock that is off.
-//! Twelve disks (one lost, those of one host fall silent), a coordinator, reported blocks, a flag. Three mounts: one falls
-//! silent, one has errors.
+//! Twelve disks (one lost, those of one host fall silent), a coordinator, reported blocks, a flag. Three
+//! mounts: one falls silent, one has errors.
 
 use std::time::Duration;
 

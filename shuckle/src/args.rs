@@ -10,15 +10,17 @@ use crate::Config;
 
 #[derive(Debug, Clone, Args)]
 pub struct FoundingArgs {
-    /// All shuckles with which the cluster begins, as they advertise themselves, in the same order on every host. The
-    /// first one creates the cluster once all others answer, and the others join it. Not needed at later starts
+    /// All shuckles with which the cluster begins, as they advertise themselves, in the same order on every
+    /// host. The first one creates the cluster once all others answer, and the others join it. Not needed at
+    /// later starts
     #[arg(long, value_name = "HOST:PORT,…", value_parser = advertised_address, value_delimiter = ',')]
     pub peers: Vec<String>,
     /// How many hosts have a copy of all metadata: 1, 3 or 5. This counts only when the cluster is created;
     /// `eggsctl shard set-replicas` raises it later [default: 3 with three --peers or more, else 1]
     #[arg(long, value_name = "COUNT", value_parser = replicas)]
     replicas: Option<u32>,
-    /// The cluster exists. So if this host has lost its data and knows no other, it refuses to start, and creates no second one
+    /// The cluster exists. So if this host has lost its data and knows no other, it refuses to start, and
+    /// creates no second one
     #[arg(long)]
     pub founded: bool,
     /// A store that was silent for this many seconds is replaced: other hosts get its replicas
@@ -49,7 +51,8 @@ impl FoundingArgs {
 
     /// Puts these settings into `config`.
     pub fn apply(&self, config: Config) -> Config {
-        // The first host has no peers in its settings, and needs some once its replica has moved to another host.
+        // The first host has no peers in its settings, and needs some once its replica has moved to another
+        // host.
         let peers = if self.founded {
             eggs_daemon::registry::with_remembered(&self.peers)
         } else {

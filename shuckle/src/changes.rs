@@ -121,7 +121,8 @@ pub(crate) fn object(op: &Op) -> Option<String> {
     }
 }
 
-/// The entry that the registry stores with the change. The list is bounded, so routine work and what writers do get none.
+/// The entry that the registry stores with the change. The list is bounded, so routine work and what writers
+/// do get none.
 pub(crate) fn entry(
     op: &Op,
     caller: &Caller,

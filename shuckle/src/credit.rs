@@ -1,4 +1,5 @@
-//! Answers `TakeCredit`: reads places and sizes from the shards, and runs the counts that [`eggs_shuckle_core::credit`] asks for.
+//! Answers `TakeCredit`: reads places and sizes from the shards, and runs the counts that
+//! [`eggs_shuckle_core::credit`] asks for.
 
 use std::collections::HashMap;
 use std::time::Duration;

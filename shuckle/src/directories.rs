@@ -1,6 +1,8 @@
-//! The registry's only view of directories: their areas, their ways, their paths, and whether files may be locked there.
+//! The registry's only view of directories: their areas, their ways, their paths, and whether files may be
+//! locked there.
 //!
-//! Shards know these. The registry asks them as a client with the cluster secret, and never on the consensus thread.
+//! Shards know these. The registry asks them as a client with the cluster secret, and never on the consensus
+//! thread.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,7 +22,8 @@ use tokio::sync::OnceCell;
 
 /// For one request to a shard. The caller asks again.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// A list must come while a shard is down. After this time it goes without the directories that are still unknown.
+/// A list must come while a shard is down. After this time it goes without the directories that are still
+/// unknown.
 const LIST_TIMEOUT: Duration = Duration::from_secs(3);
 const STATS_AT_ONCE: usize = 64;
 /// Enough for the directories of all snapshots and all areas.
@@ -35,7 +38,8 @@ pub(crate) struct Directories {
     pub deleted: DeletedNames,
 }
 
-/// No inode leaves or enters an area by a move (ADR 0055). So its areas stay as they are until another area is marked.
+/// No inode leaves or enters an area by a move (ADR 0055). So its areas stay as they are until another area
+/// is marked.
 #[derive(Debug, Default)]
 struct Remembered {
     /// The areas that were marked when `areas` began to fill.
@@ -73,7 +77,8 @@ impl Directories {
         Ok(found.ok_or_else(|| RegistryError::NotFound.with("the inode"))?.areas)
     }
 
-    /// The areas of many directories, as far as shards tell them in time. `marked` has the numbers of all areas that are marked.
+    /// The areas of many directories, as far as shards tell them in time. `marked` has the numbers of all
+    /// areas that are marked.
     pub async fn areas_of_all(&self, wanted: BTreeSet<u64>, marked: Vec<u64>) -> BTreeMap<u64, Vec<u64>> {
         let mut found = BTreeMap::new();
         {
@@ -133,7 +138,8 @@ impl Directories {
         }
     }
 
-    /// Refuses a directory that is not under the policy `object-lock`. A removed one has the policies of its last place.
+    /// Refuses a directory that is not under the policy `object-lock`. A removed one has the policies of its
+    /// last place.
     pub async fn check_object_lock(&self, directory: InodeId) -> Result<(), pb::Error> {
         let upkeep = Upkeep::new(self.client().await?);
         let mut lineage = Lineage::of(directory);

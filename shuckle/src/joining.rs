@@ -1,7 +1,8 @@
-//! How a shuckle with an empty directory becomes part of a cluster: it founds one, or joins that of its peers.
+//! How a shuckle with an empty directory becomes part of a cluster: it founds one, or joins that of its
+//! peers.
 //!
-//! Only the first peer may found a cluster, and only if all others answer that they have none. One that does not answer
-//! may have one.
+//! Only the first peer may found a cluster, and only if all others answer that they have none. One that does
+//! not answer may have one.
 
 use eggs_daemon::Secret;
 use eggs_daemon::channel::{self, Channel};
@@ -44,7 +45,8 @@ impl Peers {
         Peers { first: listed.first().is_none_or(|first| first == me), listed: is_listed, others }
     }
 
-    /// Call this before the first greeting. Who makes the secret depends on the list, so it is not known when that is read.
+    /// Call this before the first greeting. Who makes the secret depends on the list, so it is not known when
+    /// that is read.
     pub fn connect(&mut self, secret: &Secret) {
         for (address, channel) in &mut self.others {
             *channel = channel::connect(address, Some(secret)).ok();

@@ -7,7 +7,8 @@ use eggs_daemon::BoxFuture;
 use eggs_proto::pb;
 use eggs_shuckle_core::{Health, RegistryMachine};
 
-/// The stores of the cluster, as the replica in `options.directory` last knew them. Must be called within a tokio runtime.
+/// The stores of the cluster, as the replica in `options.directory` last knew them. Must be called within a
+/// tokio runtime.
 ///
 /// # Errors
 /// If the directory cannot be read.

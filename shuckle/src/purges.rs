@@ -1,5 +1,5 @@
-//! Checks purges for users with grants, who cannot see all that needs an entry (GC-13, ADR 0057), and for all logins while a snapshot is
-//! locked (BK-7).
+//! Checks purges for users with grants, who cannot see all that needs an entry (GC-13, ADR 0057), and for all
+//! logins while a snapshot is locked (BK-7).
 //!
 //! The registry runs the check of the client library, as a client with the cluster secret.
 

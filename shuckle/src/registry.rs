@@ -1,9 +1,9 @@
 //! Answers requests to the registry. The transports are thin wrappers around [`Registry::handle`].
 //!
-//! Both cores run only on the consensus thread, between its turns. The [`Health`] of the heartbeats checks a request
-//! against the present rows, and what is worth logging is proposed at once. Other threads take the lock around it only
-//! to note that a heartbeat was passed on. `Health` starts empty whenever this replica becomes the leader, so
-//! what a former leader has heard is lost.
+//! Both cores run only on the consensus thread, between its turns. The [`Health`] of the heartbeats checks a
+//! request against the present rows, and what is worth logging is proposed at once. Other threads take the
+//! lock around it only to note that a heartbeat was passed on. `Health` starts empty whenever this replica
+//! becomes the leader, so what a former leader has heard is lost.
 //!
 //! Replicas that do not lead name the leader or pass requests on to it, and answer `Hello`.
 
@@ -123,8 +123,9 @@ impl Registry {
         let _ = self.inner.joined.set(joined);
     }
 
-    /// The refusal of a stranger's request in a closed cluster. Other services leave it to the port, but there are requests to
-    /// the registry that strangers may make. A client whose pass has ended gets a new one after this status.
+    /// The refusal of a stranger's request in a closed cluster. Other services leave it to the port, but
+    /// there are requests to the registry that strangers may make. A client whose pass has ended gets a new
+    /// one after this status.
     fn refuse_stranger(&self, request: &pb::RegistryRequest, extensions: &Extensions) -> Result<(), Status> {
         let caller = caller_of(extensions);
         if !caller.is_stranger() {
@@ -141,8 +142,8 @@ impl Registry {
         }
     }
 
-    /// Answers a call, here or through the leader. A wrong login or invitation is logged here in both cases, because only this port knows
-    /// the stranger's address.
+    /// Answers a call, here or through the leader. A wrong login or invitation is logged here in both cases,
+    /// because only this port knows the stranger's address.
     pub(crate) async fn call(
         &self,
         request: Request<pb::RegistryRequest>,
@@ -315,8 +316,8 @@ impl Registry {
         self.inner.secret.gate().access().closed
     }
 
-    /// The present cluster map (RG-8: with keys only on request). The leader asks the others whether it still leads, unless
-    /// the caller has this map already.
+    /// The present cluster map (RG-8: with keys only on request). The leader asks the others whether it still
+    /// leads, unless the caller has this map already.
     async fn map(&self, op: pb::ClusterMap) -> Result<pb::ClusterMapReply, pb::Error> {
         if op.known_version != 0 {
             let here = self.map_here(op).await?;
@@ -328,8 +329,9 @@ impl Registry {
         Ok(self.finished(&*self.as_leader(read).await?, op))
     }
 
-    /// All snapshots. The leader asks the others whether it still leads: one that was replaced may not know the newest
-    /// snapshots, and what they keep would be collected. A `limited` caller gets those that a purge may name to it.
+    /// All snapshots. The leader asks the others whether it still leads: one that was replaced may not know
+    /// the newest snapshots, and what they keep would be collected. A `limited` caller gets those that a
+    /// purge may name to it.
     pub(crate) async fn pins(&self, limited: Option<Caller>) -> Result<pb::ListPinsReply, pb::Error> {
         let date = self.inner.shell.consensus.deadline_date();
         let read = move |views: &Views<'_>, now| {
@@ -344,14 +346,16 @@ impl Registry {
         self.as_leader(self.inner.shell.consensus.read(vec![GROUP], read)).await
     }
 
-    /// Rows for a backup. The leader asks the others whether it still leads, so they have all that was acknowledged.
+    /// Rows for a backup. The leader asks the others whether it still leads, so they have all that was
+    /// acknowledged.
     async fn rows(&self, op: pb::ReadRegistry) -> Result<pb::RegistryRows, pb::Error> {
         let read =
             move |views: &Views<'_>, _: Time| views.get(GROUP).map(|view| backups::read_rows(view, &op));
         self.as_leader(self.inner.shell.consensus.read(vec![GROUP], read)).await
     }
 
-    /// The answer does not say which passes have ended, so this port reads that from the rows. The others hear it with their heartbeats.
+    /// The answer does not say which passes have ended, so this port reads that from the rows. The others
+    /// hear it with their heartbeats.
     async fn renew_user(
         &self,
         op: Op,
@@ -386,8 +390,8 @@ impl Registry {
         answer
     }
 
-    /// The cluster map as this leader knows it. It does not ask the others whether it still leads, so a sleeping group
-    /// stays asleep.
+    /// The cluster map as this leader knows it. It does not ask the others whether it still leads, so a
+    /// sleeping group stays asleep.
     async fn map_here(&self, op: pb::ClusterMap) -> Result<Arc<SharedMap>, pb::Error> {
         self.as_leader(self.inner.shell.consensus.local(self.map_reader(op))).await
     }
@@ -403,7 +407,8 @@ impl Registry {
         }
     }
 
-    /// Gets the map on the consensus thread, if this replica leads. The answers are copied from it on other threads.
+    /// Gets the map on the consensus thread, if this replica leads. The answers are copied from it on other
+    /// threads.
     fn map_reader(
         &self,
         op: pb::ClusterMap,
@@ -430,8 +435,8 @@ impl Registry {
         map
     }
 
-    /// Runs a request on the consensus thread. What is worth logging is logged before the answer, with its `entry` of the audit log.
-    /// `limited` is the caller, if only its grants can allow the request.
+    /// Runs a request on the consensus thread. What is worth logging is logged before the answer, with its
+    /// `entry` of the audit log. `limited` is the caller, if only its grants can allow the request.
     pub(crate) async fn run(
         &self,
         op: Op,
@@ -485,7 +490,8 @@ impl Registry {
         Ok(self.complete(answer))
     }
 
-    /// Asks the others whether this replica still leads. One that was replaced would refuse writes by outdated rows (RG-31).
+    /// Asks the others whether this replica still leads. One that was replaced would refuse writes by
+    /// outdated rows (RG-31).
     async fn confirm_leader(&self) -> Result<(), pb::Error> {
         let read = |views: &Views<'_>, _: Time| views.get(GROUP).map(|_| Ok(()));
         self.as_leader(self.inner.shell.consensus.read(vec![GROUP], read)).await

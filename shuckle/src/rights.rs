@@ -1,4 +1,5 @@
-//! Answers that depend on where directories are: passes with their ways, and what users with grants ask about snapshots and grants.
+//! Answers that depend on where directories are: passes with their ways, and what users with grants ask about
+//! snapshots and grants.
 //!
 //! The cores decide. This file brings them what only shards know ([`directories`](crate::directories)).
 
@@ -58,8 +59,8 @@ impl Registry {
         Ok(eggs_shuckle_core::signed(&pass, &pass::key(&self.inner.secret.to_array())))
     }
 
-    /// A pass, and the areas of its ways. The leader asks the others whether it still leads: one that was replaced may not know who was
-    /// removed.
+    /// A pass, and the areas of its ways. The leader asks the others whether it still leads: one that was
+    /// replaced may not know who was removed.
     async fn read_pass(&self, claim: Claim) -> Result<(Pass, Vec<pb::Area>), pb::Error> {
         let health = Arc::clone(&self.inner.health);
         let read = move |views: &Views<'_>, time: Time| {
@@ -75,7 +76,8 @@ impl Registry {
         self.as_leader(self.inner.shell.consensus.read(vec![GROUP], read)).await?
     }
 
-    /// Asks shards for the ways of areas, for at most `patience`. Returns whether one has grown, and that was logged.
+    /// Asks shards for the ways of areas, for at most `patience`. Returns whether one has grown, and that was
+    /// logged.
     async fn extend_ways(&self, areas: Vec<pb::Area>, patience: Duration) -> bool {
         let climb = |area: pb::Area| async move {
             ways::growth(&area, self.directories().way(InodeId(area.directory)).await.ok()?)
@@ -93,7 +95,8 @@ impl Registry {
         shell.agreed(GROUP, written).await.is_ok()
     }
 
-    /// Finds the ways of new areas, and of those that have a new top. The passes of access keys and links have only these. Does not end.
+    /// Finds the ways of new areas, and of those that have a new top. The passes of access keys and links
+    /// have only these. Does not end.
     pub(crate) async fn keep_ways(&self) {
         loop {
             let _ = tokio::time::timeout(CLIMB_INTERVAL, self.inner.areas_changed.notified()).await;
@@ -104,8 +107,8 @@ impl Registry {
         }
     }
 
-    /// A limited caller, with the role that it has in the directory which `op` is about. The path of a grant becomes the true one,
-    /// because the audit log and other admins go by it.
+    /// A limited caller, with the role that it has in the directory which `op` is about. The path of a grant
+    /// becomes the true one, because the audit log and other admins go by it.
     pub(crate) async fn in_directory(&self, op: &mut Op, caller: &Caller) -> Result<Caller, pb::Error> {
         if !matches!(op, Op::PutPin(_) | Op::DeletePin(_) | Op::SetGrant(_)) {
             return Ok(caller.clone());

@@ -49,8 +49,8 @@ const FOUND_PAUSE: Duration = Duration::from_millis(2);
 /// The default for a cluster that is founded with three or more peers, so that one host may be lost.
 const REPLICAS_OF_MANY: u32 = 3;
 
-/// How long a new cluster keeps everything that is deleted, whatever policies say. Tests do not wait for an hour: they
-/// set a shorter time with the variable, which is read only when a cluster is founded.
+/// How long a new cluster keeps everything that is deleted, whatever policies say. Tests do not wait for an
+/// hour: they set a shorter time with the variable, which is read only when a cluster is founded.
 fn grace() -> Duration {
     let seconds = std::env::var("EGGS_TEST_GRACE_SECONDS").ok().and_then(|seconds| seconds.parse().ok());
     let Some(seconds) = seconds else { return GRACE };
@@ -76,22 +76,24 @@ pub struct Config {
     pub host: String,
     /// HOST:PORT at which others reach it.
     pub advertised: String,
-    /// HOST:PORT of every shuckle with which the cluster begins, including this one. The first one founds it. If the
-    /// list is empty, this one founds it alone. Once the directory is part of a cluster, the list only helps to find
-    /// the others if all have moved.
+    /// HOST:PORT of every shuckle with which the cluster begins, including this one. The first one founds it.
+    /// If the list is empty, this one founds it alone. Once the directory is part of a cluster, the list only
+    /// helps to find the others if all have moved.
     pub peers: Vec<String>,
-    /// The number of replicas that every group should have. It is used when the cluster is founded and must stay the
-    /// same, also after `eggsctl shard set-replicas`. 0: that of the cluster (when founding: 1, or 3 with three or more peers).
+    /// The number of replicas that every group should have. It is used when the cluster is founded and must
+    /// stay the same, also after `eggsctl shard set-replicas`. 0: that of the cluster (when founding: 1, or 3
+    /// with three or more peers).
     pub replicas: u32,
-    /// Found a closed cluster, which answers only those that it knows. It has no effect on a cluster that exists.
+    /// Found a closed cluster, which answers only those that it knows. It has no effect on a cluster that
+    /// exists.
     pub closed: bool,
     /// After this time, other stores get the replicas of a silent one.
     pub replace_after: Duration,
     /// Let a leader with a lease answer reads without asking the others.
     pub read_lease: bool,
     pub snapshot_bytes_per_second: u64,
-    /// How long a new leader believes its rows about hosts that it has not heard of: [`Config::PATIENCE`], or zero if
-    /// this process holds the whole cluster.
+    /// How long a new leader believes its rows about hosts that it has not heard of: [`Config::PATIENCE`], or
+    /// zero if this process holds the whole cluster.
     pub patience: Duration,
 }
 
@@ -288,8 +290,9 @@ impl Service {
         }
     }
 
-    /// Founds the cluster, or finishes founding it. The group gets its first record before the directory gets the
-    /// cluster's id, and the directory before the log (SU-1). So the founding can continue after a crash at any point.
+    /// Founds the cluster, or finishes founding it. The group gets its first record before the directory gets
+    /// the cluster's id, and the directory before the log (SU-1). So the founding can continue after a crash
+    /// at any point.
     async fn found(&self) -> Result<(), OpenError> {
         let handle = self.store.handle();
         handle.found(vec![(GROUP, vec![handle.store()])]);
@@ -357,7 +360,8 @@ impl Service {
         Box::pin(async move { self.registry.last_map().await.unwrap_or_default().stores })
     }
 
-    /// Call this when the process no longer holds the whole cluster. A new leader then waits for heartbeats before it misses a host.
+    /// Call this when the process no longer holds the whole cluster. A new leader then waits for heartbeats
+    /// before it misses a host.
     pub fn expect_other_hosts(&self) {
         *self.patience.lock() = Config::PATIENCE;
     }
@@ -391,7 +395,8 @@ impl Service {
         &self.dashboard
     }
 
-    /// Whether this daemon works. This is not about the cluster, because a failing /healthz restarts the daemon.
+    /// Whether this daemon works. This is not about the cluster, because a failing /healthz restarts the
+    /// daemon.
     pub fn health(&self) -> impl Fn() -> Result<(), String> + Send + Sync + 'static {
         let failed = Arc::clone(&self.failed);
         let store = Arc::downgrade(&self.store);
@@ -403,8 +408,8 @@ impl Service {
         }
     }
 
-    /// Joins the cluster and stays part of it until `stop`. Leads it when it is elected. The port must be served
-    /// meanwhile. At the end it hands over its leadership.
+    /// Joins the cluster and stays part of it until `stop`. Leads it when it is elected. The port must be
+    /// served meanwhile. At the end it hands over its leadership.
     ///
     /// # Errors
     /// Those that no retry solves, and storage that has failed.
@@ -453,14 +458,15 @@ impl Service {
         );
     }
 
-    /// Waits until this one has created the cluster, or leaves that to another. The port must be served meanwhile.
+    /// Waits until this one has created the cluster, or leaves that to another. The port must be served
+    /// meanwhile.
     ///
     /// # Errors
     /// If the founding fails.
     pub async fn found_or_join(&self) -> Result<(), OpenError> {
         if !self.peers.listed {
-            // This is right for a host that is added to a cluster. But if no peer recognises itself in the list, none
-            // founds a cluster.
+            // This is right for a host that is added to a cluster. But if no peer recognises itself in the
+            // list, none founds a cluster.
             let address = &self.advertised;
             let peers = self.peers.addresses().cloned().collect::<Vec<_>>().join(", ");
             tracing::warn!(
@@ -499,8 +505,8 @@ impl Service {
         }
     }
 
-    /// Searches for the others while the replica here knows no leader: the listed peers may have moved since they last
-    /// registered. Does not end.
+    /// Searches for the others while the replica here knows no leader: the listed peers may have moved since
+    /// they last registered. Does not end.
     async fn find_others(&self) {
         let handle = self.store.handle();
         loop {
@@ -527,7 +533,8 @@ impl Service {
         loop {
             let leads = f64::from(u8::from(self.registry.leads()));
             metrics::gauge!(LEADS, "kind" => "shuckle", "store" => store.clone()).set(leads);
-            // Only the leader shows these, so that a query over all hosts finds one value, and the present one.
+            // Only the leader shows these, so that a query over all hosts finds one value, and the present
+            // one.
             let pause = match self.registry.known_here().await {
                 Some(known) => {
                     known.record();

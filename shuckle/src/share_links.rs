@@ -1,4 +1,5 @@
-//! Reads share links. The leader asks the others whether it still leads: one that was replaced may not know what was revoked.
+//! Reads share links. The leader asks the others whether it still leads: one that was replaced may not know
+//! what was revoked.
 
 use eggs_consensus::Views;
 use eggs_proto::access::{Caller, Role};
@@ -10,7 +11,8 @@ use crate::registry::Registry;
 use crate::service::GROUP;
 
 impl Registry {
-    /// Those of `user`, who is the caller or empty for all, and those in the directories whose admin the caller is.
+    /// Those of `user`, who is the caller or empty for all, and those in the directories whose admin the
+    /// caller is.
     pub(crate) async fn managed_share_links(&self, user: &str, caller: &Caller) -> Result<Answer, pb::Error> {
         if user.is_empty() || !caller.has_grant(Role::Admin) {
             return self.list_share_links(pb::ListShareLinks { user: user.to_owned() }).await;

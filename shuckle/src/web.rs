@@ -1,4 +1,5 @@
-//! The routes of the HTTP API that show the cluster map. `gateways/dashboard/openapi.yaml` describes them with the others.
+//! The routes of the HTTP API that show the cluster map. `gateways/dashboard/openapi.yaml` describes them
+//! with the others.
 
 use axum::extract::{Request, State};
 use axum::http::{HeaderName, StatusCode, header};

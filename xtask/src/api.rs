@@ -1,11 +1,14 @@
-//! `cargo xtask api`: the listing of the public Rust API, and the check that programs written for a release still compile.
+//! `cargo xtask api`: the listing of the public Rust API, and the check that programs written for a release
+//! still compile.
 //!
-//! The listing has one line for each fact that a caller can rely on. Each line of a release's `tests/compat/RELEASE/api.txt` must
-//! still be in today's listing. This also rejects additions that break callers, because some lines name all fields of a struct, all
-//! variants of an enum or all required items of a trait.
+//! The listing has one line for each fact that a caller can rely on. Each line of a release's
+//! `tests/compat/RELEASE/api.txt` must still be in today's listing. This also rejects additions that break
+//! callers, because some lines name all fields of a struct, all variants of an enum or all required items of
+//! a trait.
 //!
-//! `client/api.txt`, which the next release copies, has only the facts that [`crate::semver`] cannot see: the types of fields,
-//! parameters and results, bounds, `Default` and handwritten trait implementations, and all about types from our other crates.
+//! `client/api.txt`, which the next release copies, has only the facts that [`crate::semver`] cannot see: the
+//! types of fields, parameters and results, bounds, `Default` and handwritten trait implementations, and all
+//! about types from our other crates.
 
 mod listing;
 pub mod rustdoc;

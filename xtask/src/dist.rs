@@ -1,5 +1,5 @@
-//! What people download: a tarball, the Debian package, the image and the chart, with checksums. The scripts in deploy/dist/ make them,
-//! because the work is that of `tar`, `gzip` and `cargo deb`.
+//! What people download: a tarball, the Debian package, the image and the chart, with checksums. The scripts
+//! in deploy/dist/ make them, because the work is that of `tar`, `gzip` and `cargo deb`.
 
 use std::process::Command;
 

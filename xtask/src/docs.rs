@@ -1,7 +1,8 @@
-//! `cargo xtask docs`: the invariants stand in the crates that keep them, and are gathered in docs/internals/invariants.md.
+//! `cargo xtask docs`: the invariants stand in the crates that keep them, and are gathered in
+//! docs/internals/invariants.md.
 //!
-//! A crate lists its invariants at the top of its `lib.rs`, one item each: `- **SH-1** what always holds`. The gathered
-//! list lies between two marks; `ci` refuses a list that is not what the crates say.
+//! A crate lists its invariants at the top of its `lib.rs`, one item each: `- **SH-1** what always holds`.
+//! The gathered list lies between two marks; `ci` refuses a list that is not what the crates say.
 
 use std::fmt::Write as _;
 

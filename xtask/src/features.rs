@@ -1,5 +1,6 @@
-//! What one build compiled serves the next: a library is compiled again for each other set of features, and everything above it
-//! with it. So the programs alone, the quick tests and the whole workspace take each library with the same ones.
+//! What one build compiled serves the next: a library is compiled again for each other set of features, and
+//! everything above it with it. So the programs alone, the quick tests and the whole workspace take each
+//! library with the same ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 

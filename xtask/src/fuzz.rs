@@ -1,6 +1,7 @@
 //! `cargo xtask fuzz`: runs the targets of tests/fuzz/ under libFuzzer, one after the other.
 //!
-//! Stable Rust can count the branches that an input takes, so this needs neither cargo-fuzz nor a nightly compiler. It has no sanitizer.
+//! Stable Rust can count the branches that an input takes, so this needs neither cargo-fuzz nor a nightly
+//! compiler. It has no sanitizer.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -18,7 +19,8 @@ const INSTRUMENTATION: &str = "-Cpasses=sancov-module -Cllvm-args=-sanitizer-cov
                                -Cllvm-args=-sanitizer-coverage-inline-8bit-counters \
                                -Cllvm-args=-sanitizer-coverage-pc-table \
                                -Cllvm-args=-sanitizer-coverage-trace-compares";
-/// The bound in tests/fuzz/src/memory.rs depends on the length. An input takes milliseconds, so one that times out hangs.
+/// The bound in tests/fuzz/src/memory.rs depends on the length. An input takes milliseconds, so one that
+/// times out hangs.
 const OPTIONS: [&str; 4] = ["-max_len=8192", "-timeout=60", "-verbosity=0", "-print_final_stats=1"];
 
 #[derive(Debug, Args)]
@@ -61,7 +63,8 @@ impl Fuzz {
         Ok(())
     }
 
-    /// The corpus stays in the target directory, so that the next run continues it. Inputs that fail are saved beside it.
+    /// The corpus stays in the target directory, so that the next run continues it. Inputs that fail are
+    /// saved beside it.
     fn fuzzer(&self, program: &Path, target: &str) -> Result<Command> {
         let corpus = binary("fuzz", target)?;
         fs::create_dir_all(&corpus)?;
@@ -78,7 +81,8 @@ impl Fuzz {
 
 /// Builds the program with overflow checks, and returns its path.
 fn build() -> Result<PathBuf> {
-    // With `--target`, build scripts and macros are not instrumented, and the simulation's build stays as it is.
+    // With `--target`, build scripts and macros are not instrumented, and the simulation's build stays as it
+    // is.
     let host = output(Command::new("rustc").args(["--print", "host-tuple"]))?;
     let mut build = cargo(&["build", "--locked", "--package", PROGRAM, "--features", "libfuzzer"]);
     build.args(["--profile", SEARCH, "--target", &host]).env("RUSTFLAGS", INSTRUMENTATION);

@@ -1,5 +1,5 @@
-//! `cargo xtask lab`: the chart on three Kubernetes nodes in namespaces. This builds the programs; the scripts in
-//! `deploy/kubernetes/lab/` do the rest.
+//! `cargo xtask lab`: the chart on three Kubernetes nodes in namespaces. This builds the programs; the
+//! scripts in `deploy/kubernetes/lab/` do the rest.
 
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};

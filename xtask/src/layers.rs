@@ -1,4 +1,5 @@
-//! Imports go one way: the rule of docs/internals/architecture.md, checked on what Cargo says. `modules` checks it within crates.
+//! Imports go one way: the rule of docs/internals/architecture.md, checked on what Cargo says. `modules`
+//! checks it within crates.
 
 use anyhow::{Context, Result, bail};
 use serde::Deserialize;

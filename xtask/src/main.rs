@@ -1,8 +1,9 @@
-//! What developers run daily: `cargo xtask ci | test | soak | sim | fuzz | dev | dist | bench | docs | api | proto | old | lab`.
+//! What developers run daily: `cargo xtask ci | test | soak | sim | fuzz | dev | dist | bench | docs | api |
+//! proto | old | lab`.
 //!
-//! Reading order: this file (what can be typed), `steps` (running cargo with names and timings), then `test`, `ci` and what it
-//! checks by itself (`layers`, `features`, `docs`, `api`, `package`), `soak`, `fuzz`, `dev`, `proto`, `old`, `lab`, and `programs`: those behind `sim`
-//! (tests/simulation/) and `bench` (tests/bench/).
+//! Reading order: this file (what can be typed), `steps` (running cargo with names and timings), then `test`,
+//! `ci` and what it checks by itself (`layers`, `features`, `docs`, `api`, `package`), `soak`, `fuzz`, `dev`,
+//! `proto`, `old`, `lab`, and `programs`: those behind `sim` (tests/simulation/) and `bench` (tests/bench/).
 
 mod api;
 mod ci;
@@ -40,7 +41,8 @@ enum Command {
     Ci(ci::Ci),
     /// Build the programs and run all tests that this machine can run (without cargo-nextest, the quick ones)
     Test(test::Test),
-    /// The long runs: long and ignored tests, full sizes, upgrades from each release, more seeds, fuzzing and the API check
+    /// The long runs: long and ignored tests, full sizes, upgrades from each release, more seeds, fuzzing and
+    /// the API check
     Soak(soak::Soak),
     /// Run the simulation: --seed N replays, --seeds A..B looks for trouble, --bug NAME plants some
     Sim(programs::Sim),

@@ -1,6 +1,8 @@
-//! Imports within a crate go one way, too: no circle between its top-level modules, and no command of `eggsctl` imports another.
+//! Imports within a crate go one way, too: no circle between its top-level modules, and no command of
+//! `eggsctl` imports another.
 //!
-//! This reads text, not syntax: every path that begins with `crate::` or `super::`, outside of comments and tests.
+//! This reads text, not syntax: every path that begins with `crate::` or `super::`, outside of comments and
+//! tests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

@@ -1,4 +1,5 @@
-//! `cargo xtask old VERSION`: the programs of an earlier version beside today's, to upgrade from and to compare with.
+//! `cargo xtask old VERSION`: the programs of an earlier version beside today's, to upgrade from and to
+//! compare with.
 //!
 //! ```text
 //! target/old/0.2.0/release/eggsctl …    the programs; nothing else stays
@@ -7,10 +8,11 @@
 //! target/old/0.2.0.build/target/
 //! ```
 //!
-//! An earlier version has a target directory of its own. Cargo does not tell the crates of two checkouts of one workspace
-//! apart: in a common directory it takes what today's sources gave for what the old ones would give, without a word. What
-//! comes from outside the workspace is told apart by version, features and settings, so what today's build has of
-//! that is copied, and the earlier version is built with today's profiles.
+//! An earlier version has a target directory of its own. Cargo does not tell the crates of two checkouts of
+//! one workspace apart: in a common directory it takes what today's sources gave for what the old ones would
+//! give, without a word. What comes from outside the workspace is told apart by version, features and
+//! settings, so what today's build has of that is copied, and the earlier version is built with today's
+//! profiles.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

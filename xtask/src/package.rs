@@ -1,5 +1,5 @@
-//! The files that the Debian package takes from this checkout must exist. client/eggsctl/Cargo.toml lists them; without this
-//! check a file that has moved is missed only by whoever makes the package.
+//! The files that the Debian package takes from this checkout must exist. client/eggsctl/Cargo.toml lists
+//! them; without this check a file that has moved is missed only by whoever makes the package.
 
 use std::path::{Path, PathBuf};
 

@@ -1,7 +1,7 @@
 //! The programs behind `sim` and `bench`: built, then run.
 //!
-//! `cargo xtask` itself is a development build of few dependencies, so that it starts at once. Figures need the
-//! release build, and the simulation has a profile of its own.
+//! `cargo xtask` itself is a development build of few dependencies, so that it starts at once. Figures need
+//! the release build, and the simulation has a profile of its own.
 
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;

@@ -1,7 +1,8 @@
 //! `cargo xtask proto`: writes the Rust code of the messages again, after a change of the `.proto` files.
 //!
-//! The code is in the repository, because a build that made it would first have to compile the compiler of these files. The commands
-//! here are built without that compiler too: only the tests have it. So a test writes the code when it is told to, and compares it.
+//! The code is in the repository, because a build that made it would first have to compile the compiler of
+//! these files. The commands here are built without that compiler too: only the tests have it. So a test
+//! writes the code when it is told to, and compares it.
 
 use anyhow::Result;
 
@@ -56,8 +57,8 @@ mod tests {
 
     /// Derives `Eq` and `Hash` for every message and oneof.
     ///
-    /// prost omits both once a message contains a list of messages, so a new field would break programs that rely on them. Floats and
-    /// maps cannot have these traits, so the protocol must not use such fields.
+    /// prost omits both once a message contains a list of messages, so a new field would break programs that
+    /// rely on them. Floats and maps cannot have these traits, so the protocol must not use such fields.
     fn derive_eq_and_hash(code: &str) -> String {
         code.replace("PartialEq, ::prost::", "PartialEq, Eq, Hash, ::prost::")
     }

@@ -1,8 +1,8 @@
 //! `cargo xtask semver [RELEASE]`: compares the public Rust API with a release, using cargo-semver-checks.
 //!
-//! The tool reads rustdoc's JSON of both versions. [`baseline`] builds a release's JSON once, and [`promise`] states what each release
-//! promised and annotates the JSON accordingly. The tool does not compare types or follow re-exports into other crates, so
-//! [`crate::api`] checks those.
+//! The tool reads rustdoc's JSON of both versions. [`baseline`] builds a release's JSON once, and [`promise`]
+//! states what each release promised and annotates the JSON accordingly. The tool does not compare types or
+//! follow re-exports into other crates, so [`crate::api`] checks those.
 
 mod baseline;
 mod promise;
@@ -89,7 +89,8 @@ fn compare(old: &Value, new: &Value) -> Result<BTreeSet<String>> {
     fs::write(folder.path().join(old_file), serde_json::to_vec(old)?)?;
     fs::write(folder.path().join(new_file), serde_json::to_vec(new)?)?;
     let mut tool = Command::new("cargo-semver-checks");
-    // Semver lets 0.5 break programs written for 0.4. We promise more, so compare each release as a minor version.
+    // Semver lets 0.5 break programs written for 0.4. We promise more, so compare each release as a minor
+    // version.
     tool.args(["semver-checks", "--release-type=minor", "--color=never"]).current_dir(&folder);
     tool.arg("--baseline-rustdoc").arg(old_file).arg("--current-rustdoc").arg(new_file);
     let output = tool.output().context("cannot run cargo-semver-checks")?;
@@ -120,7 +121,8 @@ fn parse_report(report: &str) -> BTreeSet<String> {
     breaks
 }
 
-/// Removes phrases like `, previously in file src/lib.rs:12`, so that a finding stays the same when code moves.
+/// Removes phrases like `, previously in file src/lib.rs:12`, so that a finding stays the same when code
+/// moves.
 fn without_locations(message: &str) -> String {
     let is_location = |word: &str| word.contains(".rs:") || ["in", "file", "previously"].contains(&word);
     let words = message.split_whitespace().filter(|word| !is_location(word));

@@ -1,6 +1,7 @@
 //! `cargo xtask soak`: everything that takes too long for each CI run. It runs before a release.
 //!
-//! `plan` lists the work, and `journal` keeps the results. A soak that was stopped continues with the checks that have not passed.
+//! `plan` lists the work, and `journal` keeps the results. A soak that was stopped continues with the checks
+//! that have not passed.
 
 mod journal;
 mod kernel;

@@ -9,8 +9,8 @@ use anyhow::{Context, Result, bail};
 
 const COMPILER_WRAPPER: &str = "RUSTC_WORKSPACE_WRAPPER";
 
-/// The top of the checkout. `cargo run` says where it is: a target folder used by several checkouts may hold a
-/// program another one built.
+/// The top of the checkout. `cargo run` says where it is: a target folder used by several checkouts may hold
+/// a program another one built.
 pub fn root() -> PathBuf {
     let manifest =
         std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());
@@ -33,13 +33,14 @@ pub fn cargo_without_lints(arguments: &[&str]) -> Command {
     command
 }
 
-/// Whether builds run clippy on our crates while they compile them. `.ci/run` sets this up, and so saves a separate pass of clippy.
+/// Whether builds run clippy on our crates while they compile them. `.ci/run` sets this up, and so saves a
+/// separate pass of clippy.
 pub fn builds_have_lints() -> bool {
     std::env::var_os(COMPILER_WRAPPER).is_some_and(|wrapper| Path::new(&wrapper).ends_with("clippy-driver"))
 }
 
-/// Removes the variables that cargo sets for the program it runs, which is this one. `ring` is built again when they change, and so is
-/// everything above it.
+/// Removes the variables that cargo sets for the program it runs, which is this one. `ring` is built again
+/// when they change, and so is everything above it.
 pub fn forget_own_package(command: &mut Command) {
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("CARGO_PKG_")

@@ -1,6 +1,8 @@
-//! `cargo xtask test`: builds the programs, runs the regular tests and one slice of the long ones, and says what it left out.
+//! `cargo xtask test`: builds the programs, runs the regular tests and one slice of the long ones, and says
+//! what it left out.
 //!
-//! `.config/nextest.toml` says which tests run beside each other, and `.config/long-tests.txt` lists those that take turns.
+//! `.config/nextest.toml` says which tests run beside each other, and `.config/long-tests.txt` lists those
+//! that take turns.
 
 mod coverage;
 pub mod listing;

@@ -1,4 +1,4 @@
-//! Which disks have the backups.
+//! Chooses the disks that store backups.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -8,15 +8,18 @@ pub use eggs_proto::backups::DISK_PLACES;
 use eggs_proto::backups::takes_backups;
 use eggs_proto::{BlockServiceId, backups, flags, pb};
 
-/// For this long after a purge, people are taken to wait for its space …
+/// For this long after a purge, the user is assumed to be waiting for it to free space, so backups may be
+/// deleted to help.
 const PURGE_COUNTS_FOR: Duration = Duration::from_secs(600);
-/// … and the stores get this long to free enough by themselves.
+/// Time after a purge during which the cluster's last backup is kept, so that the stores can try to free
+/// enough space by themselves.
 const LAST_STAYS_FOR: Duration = Duration::from_secs(60);
-/// A smaller backup frees too little to be given up.
+/// Minimum size of a backup that is deleted to free space. Deleting a smaller backup would free too little.
 const WORTH_BYTES_MIN: u64 = 4 << 20;
 
-/// The disks that should have backups. They share no failure domain, no device, and no device with the metadata, as far as the cluster
-/// allows. Among equals, the `current` ones stay. Those that are `failing` are the last choice.
+/// Returns the disks that should store backups. As far as the cluster allows, the chosen disks share no
+/// failure domain or device with each other, and no device with the metadata. Among equally good disks, the
+/// `current` ones are preferred. The `failing` disks are chosen last.
 pub fn disks(
     map: &pb::ClusterMapReply,
     current: &BTreeSet<BlockServiceId>,
@@ -43,7 +46,8 @@ pub fn disks(
     chosen.iter().map(|disk| BlockServiceId(disk.id)).collect()
 }
 
-/// The disks with backups that nobody continues. Their blocks are being erased, so they must not be restored.
+/// Returns the disks whose backups are no longer being updated. The blocks that those backups reference are
+/// being erased, so the backups must not be restored.
 pub fn abandoned(map: &pb::ClusterMapReply, chosen: &BTreeSet<BlockServiceId>) -> Vec<BlockServiceId> {
     let is_there =
         |disk: &&pb::BlockServiceInfo| disk.flags & (flags::STALE | flags::LOST) == 0 && !disk.read_only;
@@ -51,8 +55,10 @@ pub fn abandoned(map: &pb::ClusterMapReply, chosen: &BTreeSet<BlockServiceId>) -
     with_backups.map(|disk| BlockServiceId(disk.id)).filter(|id| !chosen.contains(id)).collect()
 }
 
-/// The backups that keep a purge from freeing a full device with metadata. They cannot shrink without room, so they must go, and are
-/// begun afresh. The cluster's last one goes only if that has not helped, since it would be lost with that device anyway.
+/// Returns the disks whose backups prevent a purge from freeing space on a full metadata device. A backup
+/// needs free space in order to shrink, so these backups must be deleted and started from scratch. The
+/// cluster's last backup is deleted only if deleting the others has not helped. That is acceptable because it
+/// would be lost together with that device anyway.
 pub fn in_the_way(map: &pb::ClusterMapReply, since_purge: Duration) -> Vec<BlockServiceId> {
     let full = map.stores.iter().filter(|store| store.alive && store.full && store.device != 0);
     let full = full.map(|store| store.device).collect::<BTreeSet<_>>();
@@ -77,7 +83,8 @@ pub fn in_the_way(map: &pb::ClusterMapReply, since_purge: Duration) -> Vec<Block
 mod tests {
     use super::*;
 
-    /// Disks with the ids 1, 2, …, each with its failure domain and device. The metadata is on device 9.
+    /// Builds a cluster map from (failure domain, device) pairs, one per disk. The disks get the ids 1, 2,
+    /// and so on. The metadata is on device 9.
     fn map(disks: &[(&str, u64)]) -> pb::ClusterMapReply {
         let info = |(id, &(domain, device)): (u64, &(&str, u64))| pb::BlockServiceInfo {
             id,

@@ -1,11 +1,11 @@
-//! Why a backup could not be written or read.
+//! Errors from writing or reading a backup.
 
 use eggs_proto::Time;
 use eggs_proto::text::utc_minute;
 
 use crate::place::PlaceError;
 
-/// Each has one line for people.
+/// An error from writing or reading a backup. Each variant displays as one human-readable line.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BackupError {
     /// The metadata could not be read.
@@ -28,12 +28,12 @@ pub enum BackupError {
 }
 
 impl BackupError {
-    /// Whether the writer must be opened again.
+    /// Returns whether the writer must be reopened after this error.
     pub fn ends_writer(&self) -> bool {
         !matches!(self, BackupError::Source(_) | BackupError::Contents(_))
     }
 
-    /// The error of a request for the file `name`.
+    /// Converts the error from a request for the file `name` into a backup error.
     pub(crate) fn of_file(name: &str, error: PlaceError) -> BackupError {
         match error {
             PlaceError::Missing => BackupError::Damaged(format!("{name} is missing")),

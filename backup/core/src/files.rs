@@ -1,4 +1,4 @@
-//! The names and bytes of the files in a place.
+//! Names and format of the files in a place (a backup folder).
 //!
 //! ```text
 //! manifest-NUMBER           a `BackupManifest`
@@ -7,7 +7,7 @@
 //! magic "EGGSBKUP"   u32 format, little-endian   body   BLAKE3 of the name, a zero byte, and all bytes before
 //! ```
 //!
-//! The hash covers the name, so a file cannot stand in for another one.
+//! The hash covers the file's name, so one file cannot be substituted for another.
 
 use std::fmt;
 
@@ -16,7 +16,7 @@ use eggs_proto::pb;
 
 use crate::error::BackupError;
 
-/// No file is longer, so each fits a message.
+/// Maximum size of a backup file, chosen so that every file fits in one message.
 pub const FILE_BYTES_MAX: usize = BODY_BYTES_MAX + HEADER_BYTES + blake3::OUT_LEN;
 pub(crate) const BODY_BYTES_MAX: usize = 4 << 20;
 
@@ -24,7 +24,7 @@ const MAGIC: &[u8; 8] = b"EGGSBKUP";
 const FORMAT: u32 = 1;
 const HEADER_BYTES: usize = MAGIC.len() + 4;
 
-/// The name of a file.
+/// The parsed name of a backup file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Name {
     Manifest(u64),
@@ -32,7 +32,7 @@ pub enum Name {
 }
 
 impl Name {
-    /// `None`: backups have no such name.
+    /// Parses a file name. Returns `None` if `text` is not the name of a backup file.
     pub fn parse(text: &str) -> Option<Name> {
         let name = match text.split('-').collect::<Vec<_>>()[..] {
             ["manifest", number] => Name::Manifest(number.parse().ok()?),
@@ -46,7 +46,7 @@ impl Name {
         (name.to_string() == text).then_some(name)
     }
 
-    /// The number of the manifest for which the file was written.
+    /// Returns the number of the manifest for which the file was written.
     pub fn number(self) -> u64 {
         match self {
             Name::Manifest(number) | Name::Part { number, .. } => number,
@@ -57,7 +57,7 @@ impl Name {
         Name::Part { number: run.number, id: run.id, index }
     }
 
-    /// The files of a run, in order.
+    /// Returns the names of a run's files, in order.
     pub fn of_run(run: &pb::BackupRun) -> impl Iterator<Item = Name> + '_ {
         (0..run.files).map(move |index| Name::of_part(run, index))
     }
@@ -72,13 +72,13 @@ impl fmt::Display for Name {
     }
 }
 
-/// All runs that a manifest names.
+/// Returns all runs that a manifest references.
 pub fn runs(manifest: &pb::BackupManifest) -> impl Iterator<Item = &pb::BackupRun> {
     let bases = manifest.groups.iter().filter_map(|group| group.base.as_ref());
     bases.chain(&manifest.log).chain(&manifest.registry)
 }
 
-/// The bytes of the files that a manifest names.
+/// Returns the total size of the files that a manifest references.
 pub fn bytes(manifest: &pb::BackupManifest) -> u64 {
     runs(manifest).fold(0, |sum, run| sum.saturating_add(run.bytes))
 }
@@ -93,7 +93,7 @@ pub(crate) fn seal(name: Name, body: &[u8]) -> Bytes {
     bytes.into()
 }
 
-/// Checks a file, and returns its body.
+/// Verifies a file's checksum and header, and returns its body.
 pub(crate) fn open(name: Name, bytes: &Bytes) -> Result<Bytes, BackupError> {
     let damaged = |what: &str| BackupError::Damaged(format!("{name} {what}"));
     let (sealed, stored) = bytes.split_last_chunk().ok_or_else(|| damaged("is too short"))?;

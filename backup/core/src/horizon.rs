@@ -1,22 +1,26 @@
-//! How long garbage waits for backups (BK-2).
+//! Computes the horizon, which determines how long garbage blocks are kept for backups (BK-2).
 //!
-//! Whatever gives up a block makes it garbage of an expired eden file (SH-17). A cut that has the expiry no longer needs the block.
-//! The horizon is one instant for each shard, because a new leader with a slow clock may add entries before a cut that was made already.
+//! Every operation that releases a block turns it into garbage of an expired eden file (SH-17). A cut that
+//! includes the expiry no longer needs the block. Each shard has its own horizon, because a new leader with a
+//! slow clock may add entries with times before a cut that was already made.
 //!
-//! A horizon stays right however old it is: the cuts that were promised then have all entries up to it, and so has every later cut. So the
-//! chosen janitor may publish it for the others.
+//! A horizon remains safe however old it is: the cuts that were promised when it was computed contain all
+//! entries up to it, and so does every later cut. The janitor that writes the backups can therefore publish
+//! the horizon for the other janitors.
 
 use std::collections::BTreeMap;
 
 use eggs_proto::backups::horizon_without_promises;
 use eggs_proto::{GroupId, ShardId, Time, pb};
 
-/// What one place needs. The default is that of a place without a cut: its first one may name any block.
+/// Describes which garbage must be kept for the backups in one place. The default value represents a place
+/// without a cut, whose first backup may reference any block.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Promise {
-    /// For each group, the instant up to which the promised cuts have all entries that it will ever have.
+    /// For each group, the instant up to which the promised cuts contain every entry that the group will ever
+    /// have.
     complete: BTreeMap<GroupId, Time>,
-    /// The last round has failed, and no other has begun.
+    /// Whether the last backup round for this place failed and no new round has started.
     pub is_failing: bool,
 }
 
@@ -32,22 +36,24 @@ impl Promise {
     }
 }
 
-/// The promises of all places.
+/// The requirements of all places (backup disks and the bucket) for keeping garbage.
 #[derive(Debug, Clone, Default)]
 pub struct Promises {
     pub disks: Vec<Promise>,
     pub bucket: Option<Promise>,
-    /// Writers find no room on the disks.
+    /// Whether the disks are too full for writers to find free space.
     pub are_disks_full: bool,
 }
 
 impl Promises {
-    /// The garbage that a shard may list. `now` is when the promises were collected: a round that begins later has a later cut.
+    /// Returns the horizon up to which `shard` may list garbage for erasure. `now` must be the time at which
+    /// the promises were collected, because any round that starts after that has a later cut.
     pub fn horizon(&self, shard: GroupId, now: Time) -> pb::GarbageHorizon {
         self.with_buckets(shard, self.of_disks(shard, now).max(waited(now)))
     }
 
-    /// Adds the horizons of all shards to a report. They leave out the limit of waiting, so that an idle cluster's map stays the same.
+    /// Adds the horizons of all shards to `report`. The published horizons omit the limit on how long garbage
+    /// waits, so that the cluster map of an idle cluster does not change.
     pub fn publish(&self, report: &mut pb::BackupReport, now: Time) {
         let horizon = |shard| self.with_buckets(shard, self.of_disks(shard, now));
         let horizons = ShardId::all().map(GroupId::from).map(horizon);
@@ -60,7 +66,8 @@ impl Promises {
         pb::GarbageHorizon { disks: disks.0, buckets: buckets.0 }
     }
 
-    /// A failing place counts only if all fail.
+    /// Returns the horizon that the backups on disks require for `shard`. Failing places are ignored unless
+    /// all places are failing.
     fn of_disks(&self, shard: GroupId, now: Time) -> Time {
         let working = self.disks.iter().filter(|promise| !promise.is_failing);
         match working.map(|promise| promise.of_group(shard)).min() {
@@ -71,9 +78,10 @@ impl Promises {
     }
 }
 
-/// The horizon of a janitor that makes no backups, from a report of any age.
+/// Returns the horizon for a janitor that does not write backups, based on a `report` of any age.
 ///
-/// Time moves only the horizon of disks. An old report does not know of a bucket that has become a place since.
+/// Only the horizon for disks advances with time. The horizon for buckets must not, because a bucket may have
+/// become a place since the report was made.
 pub fn published(report: Option<&pb::BackupReport>, shard: GroupId, now: Time) -> pb::GarbageHorizon {
     let of_shard = |horizons: &[u64]| horizons.get(usize::from(shard.0)).copied().unwrap_or(0);
     let disks = report.map_or(0, |report| of_shard(&report.disk_horizons));
@@ -81,7 +89,7 @@ pub fn published(report: Option<&pb::BackupReport>, shard: GroupId, now: Time) -
     pb::GarbageHorizon { disks: disks.max(waited(now).0), buckets }
 }
 
-/// Garbage on disks from before this instant waits no longer.
+/// Returns the instant before which garbage on disks may be erased regardless of backups.
 fn waited(now: Time) -> Time {
     Time(horizon_without_promises(now).disks)
 }
@@ -122,7 +130,7 @@ mod tests {
         }
     }
 
-    /// BK-2. The cuts move on, and a bucket becomes a place.
+    /// Checks BK-2 while the cuts advance and a bucket becomes a place.
     #[test]
     fn a_report_of_any_age_lets_no_more_go_than_the_present_promises() {
         let promises =

@@ -1,4 +1,4 @@
-//! Which cuts a place keeps.
+//! Retention policy: decides which cuts (backups) a place keeps.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,15 +10,18 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Keep {
-    /// The newest cut. The one before it stays for a day, in case a file of the newest is damaged, but its blocks may be erased.
+    /// Keeps the newest cut. The previous cut is kept for a day in case a file of the newest is damaged, but
+    /// its blocks may be erased.
     Newest,
-    /// The last cut of each hour for a day, and then that of each day. A cut's time begins when the next one is made: the last cut
-    /// before a mistake may be weeks old if the cluster was idle.
+    /// Keeps the last cut of each hour for a day, and after that the last cut of each day, up to the given
+    /// age. A cut's age is measured from when the next cut was made, because in an idle cluster the last cut
+    /// before a mistake may be weeks old.
     For(Duration),
 }
 
 impl Keep {
-    /// The numbers of the manifests that stay. `cuts` has the number and the cut of each, the oldest first.
+    /// Returns the numbers of the manifests to keep. `cuts` holds the number and cut of each manifest, oldest
+    /// first.
     pub fn staying(self, cuts: &[(u64, Time)], now: Time) -> BTreeSet<u64> {
         let mut staying = BTreeSet::from_iter(cuts.last().map(|&(number, _)| number));
         let pairs = cuts.iter().zip(cuts.iter().skip(1));
@@ -48,7 +51,8 @@ mod tests {
         Time(1).saturating_add(Duration::from_secs(minutes * 60))
     }
 
-    /// Makes a cut at each of these minutes, and removes after each what does not stay. Returns the minutes of those that are left.
+    /// Makes a cut at each of `minutes`, and applies the retention policy after each cut and at `end`.
+    /// Returns the minutes of the remaining cuts.
     fn left(keep: Keep, minutes: impl IntoIterator<Item = u64>, end: u64) -> Vec<u64> {
         let mut cuts: Vec<(u64, Time)> = Vec::new();
         let tidy = |cuts: &mut Vec<(u64, Time)>, now| {

@@ -1,27 +1,33 @@
-//! Backups of the metadata: each group's snapshot and log, cut at one instant.
+//! Metadata backups, which consist of each group's snapshot and log, cut at a single instant.
 //!
-//! Every request and reply carries the hybrid clock, so an effect is later than its cause. So the entries that all groups have applied
-//! up to one instant are a state that a power cut could have left, and nothing has to pause. A *place* is a folder of a disk or a
-//! bucket. It is complete alone, and its files never change.
+//! Every request and reply carries the hybrid clock, so an effect is always later than its cause. The entries
+//! that all groups have applied up to one instant therefore form a state that a power failure could have
+//! left, and the cluster does not have to pause for a backup. Backups are stored in a *place*, which is a
+//! folder on a disk or in a bucket. Each place is self-contained, and its files are immutable.
 //!
-//! The async functions here need no runtime. They reach the world through [`Source`] and [`Place`], so the janitor and the simulation
-//! run the same code.
+//! The async functions in this crate need no runtime. They do all I/O through [`BackupSource`] and
+//! [`BackupStorage`], so the janitor and the simulation run the same code.
 //!
-//! Reading order: [`place`], [`files`], [`run`], [`writer`], [`keep`], [`lines`], [`horizon`], [`choose`], [`replay`].
+//! Reading order: [`place`], [`files`], [`run`], [`writer`], [`keep`], [`lines`], [`horizon`], [`choose`],
+//! [`replay`].
 //!
 //! # Invariants
-//! - **BK-1** A restore has all that was acknowledged before the round of its backup began, and nothing that began after the cut. With
-//!   every entry it has the causes of that entry, so it passes fsck.
-//! - **BK-2** No block that a promised cut names is erased. The newest cut of each working disk is promised for an hour after the first
-//!   change that it lacks, and every cut of a bucket for as long as it is kept.
-//! - **BK-3** The newest manifest of a place names only durable files, which have each group's entries without a gap. That holds also
-//!   while two janitors write there. In a place that one of them has cleared, the other may add a manifest without its files, which no
-//!   restore takes.
-//! - **BK-4** No id is given twice, also by two restores of one backup.
+//! - **BK-1** A restore contains everything that was acknowledged before its backup's round began, and
+//!   nothing that began after the cut. For every entry, it also contains the causes of that entry, so it
+//!   passes fsck.
+//! - **BK-2** No block that a promised cut references is erased. The newest cut on each working disk is
+//!   promised for an hour after the first change that it lacks. Every cut in a bucket is promised for as long
+//!   as it is kept.
+//! - **BK-3** The newest manifest of a place references only durable files, which contain each group's
+//!   entries without gaps. This holds even while two janitors write to the place. If one janitor has cleared
+//!   a place, the other may add a manifest whose files are missing, but no restore uses such a manifest.
+//! - **BK-4** No id is allocated twice, not even by two restores of the same backup.
 //! - **BK-5** The old cluster changes nothing on a disk or in a bucket that a restore has taken over.
-//! - **BK-6** A bucket that is a place has every byte of the files as of the instant to which its manifest is complete.
-//! - **BK-7** No login removes what a locked snapshot has.
-//! - **BK-8** No backup that has changes which the cluster lacks is deleted, or passed over by a restore, until an admin has given it up.
+//! - **BK-6** A bucket that is a place contains every byte of the files as of the instant up to which its
+//!   manifest is complete.
+//! - **BK-7** No login can remove data that a locked snapshot contains.
+//! - **BK-8** A backup that has changes which the cluster lacks is neither deleted nor skipped by a restore
+//!   until an admin has discarded it.
 //! - **BK-9** A read-only restore changes nothing on its disks or in its buckets.
 //!
 //! This crate is internal.

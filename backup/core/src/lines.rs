@@ -1,4 +1,5 @@
-//! Tells apart the *lines* of backups that a restore, or a start from older metadata, leaves behind (BK-8).
+//! Distinguishes the *lines* (diverging histories) of backups that result from a restore, or from starting a
+//! cluster from older metadata (BK-8).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,22 +12,25 @@ use eggs_proto::{BlockServiceId, ClusterId, GroupId, Time, backups, pb};
 use crate::error::BackupError;
 use crate::source::Source;
 
-/// The cuts of one round are no further apart.
+/// Maximum time between the cuts that different places make in the same round.
 const ROUND_MAX: Duration = Duration::from_secs(2);
 
-/// What the registry says about backups that have changes which the cluster lacks.
+/// The registry's record of backups that contain changes which the cluster lacks.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Review {
-    /// It knows of those up to this cut. A place with a later one stays as it is.
+    /// The registry knows about diverged backups up to this cut. A place with a later diverged backup is left
+    /// untouched.
     pub known_until: Time,
-    /// Set while the cluster is in doubt: those up to this cut stay, and a bucket keeps all.
+    /// Set while the deletion of old backups is suspended because the cluster is in doubt, for example after
+    /// a restore or a clock jump. Backups up to this cut are then kept, and a bucket keeps all its backups.
     pub kept_until: Option<Time>,
 }
 
 impl Review {
     pub fn of(map: &pb::ClusterMapReply) -> Review {
         let known = map.backup_settings.as_ref().map_or(Time::ZERO, pb::BackupSettings::known_until);
-        // A registry that cannot note such a backup would stop all backups until the upgrade is over.
+        // If the registry cannot record a diverged backup yet, treat every backup as known. Otherwise all
+        // backups would stop until the upgrade is finished.
         let can_note = map.level >= LEVEL_DRIVES || backups::awaits_review(map);
         Review {
             known_until: if can_note { known } else { Time::MAX },
@@ -34,29 +38,31 @@ impl Review {
         }
     }
 
-    /// Whether the registry already knows about this backup, or about another backup of the same round.
+    /// Returns whether the registry already knows about this backup, or about another backup of the same
+    /// round.
     fn knows(&self, manifest: &pb::BackupManifest) -> bool {
         is_from_round_until(manifest, self.known_until)
     }
 
-    /// Whether this backup must stay until an admin has reviewed it.
+    /// Returns whether this backup must be kept until an admin has reviewed it.
     pub(crate) fn keeps(&self, manifest: &pb::BackupManifest) -> bool {
         self.kept_until.is_some_and(|cut| is_from_round_until(manifest, cut))
     }
 }
 
-/// Whether a backup belongs to the round with this cut, or to an earlier round. Each place takes its own cut, so the backups of one round
-/// can be slightly later than `cut`.
+/// Returns whether a backup belongs to the round with this cut, or to an earlier round. Each place takes its
+/// own cut, so the backups of one round can be slightly later than `cut`.
 fn is_from_round_until(manifest: &pb::BackupManifest, cut: Time) -> bool {
     let later_by = Time(manifest.cut).since(cut);
     let has_later_entries = manifest.groups.iter().any(|group| Time(group.clock) > cut);
     later_by.is_zero() || later_by <= ROUND_MAX && !has_later_entries
 }
 
-/// Whether the cluster continues the newest backup of a place.
+/// Returns whether the cluster's history continues the newest backup of a place.
 ///
 /// # Errors
-/// [`BackupError::Ahead`] if it does not, and the registry does not know that yet. Others if the cluster does not answer.
+/// Returns [`BackupError::Ahead`] if the histories have diverged and the registry does not know that yet.
+/// Returns another error if the cluster does not respond.
 pub async fn is_continued(
     source: &impl Source,
     cluster: ClusterId,
@@ -73,7 +79,8 @@ pub async fn is_continued(
     }
 }
 
-/// This also finds an older image whose logs have overtaken the backup meanwhile.
+/// Returns whether the registry's history is consistent with the leader epoch recorded in `manifest`. This
+/// detects a cluster that was started from an older image even if its logs have since grown past the backup.
 async fn knows_reign_of(source: &impl Source, manifest: &pb::BackupManifest) -> Result<bool, BackupError> {
     let op = pb::ReadRegistry { known_digest: manifest.registry_digest.clone(), ..Default::default() };
     let reigns = source.read_registry(op).await.map_err(BackupError::Source)?.reigns;
@@ -81,7 +88,8 @@ async fn knows_reign_of(source: &impl Source, manifest: &pb::BackupManifest) -> 
     Ok(manifest.reign == 0 || is_forgotten || reigns.contains(&manifest.reign))
 }
 
-/// Asks every leader for the last entry that the backup has of its group.
+/// Returns whether the cluster has the backup's entries, by asking each group's leader for the last entry
+/// that the backup has of that group.
 async fn has_entries_of(
     source: &impl Source,
     place: BlockServiceId,
@@ -108,7 +116,7 @@ async fn has_entries_of(
     Ok(true)
 }
 
-/// Of those groups that may have the same leader as the first one.
+/// Returns log cursors for the groups that may have the same leader as the first group.
 pub(crate) fn cursors<'a>(groups: impl Iterator<Item = &'a pb::BackupGroup>) -> Vec<pb::LogCursor> {
     let is_shard = |stored: &pb::BackupGroup| GroupId(stored.group as u16).shard().is_some();
     let mut groups = groups.peekable();
@@ -119,13 +127,14 @@ pub(crate) fn cursors<'a>(groups: impl Iterator<Item = &'a pb::BackupGroup>) -> 
         .collect()
 }
 
-/// Two starts of one image may give different entries the same index and term, but never the same instant.
+/// Returns whether the group's log has diverged from the backup. The clocks are compared too, because two
+/// starts from the same image may give different entries the same index and term, but never the same time.
 pub(crate) fn has_diverged(stored: &pb::BackupGroup, part: &pb::LogPart) -> bool {
     let is_at_cursor = part.entries.is_empty() && !stored.hash.is_empty();
     part.lacks_cursor || is_at_cursor && part.end.as_ref().is_some_and(|end| end.clock != stored.clock)
 }
 
-/// Whether a restore of `best` would pass over changes of `other` that nobody has given up.
+/// Returns whether restoring `best` would lose changes in `other` that no admin has discarded.
 pub fn competes(best: &pb::BackupManifest, other: &pb::BackupManifest) -> bool {
     if other.cluster_id == best.cluster_id {
         let is_rival = other.rival_cut < best.rival_cut
@@ -134,7 +143,7 @@ pub fn competes(best: &pb::BackupManifest, other: &pb::BackupManifest) -> bool {
         let has_rival = other.rival_cut > best.rival_cut.max(best.superseded_until);
         return is_rival || has_rival;
     }
-    // 0.4.0 did not note what a cluster was restored from.
+    // Version 0.4.0 did not record which backup a cluster was restored from.
     let superseded_until = if best.superseded_until == 0 { best.cut } else { best.superseded_until };
     other.cut > superseded_until
 }
@@ -174,7 +183,7 @@ mod tests {
         let knows = |cut: u64, last_entry: u64| {
             let groups = vec![pb::BackupGroup { clock: last_entry * SECOND, ..Default::default() }];
             let manifest = pb::BackupManifest { cut: cut * SECOND, groups, ..Default::default() };
-            // A known backup is not reported again, so nothing else would protect it.
+            // A known backup is not reported again, so it must be kept: nothing else would protect it.
             assert_eq!(review.keeps(&manifest), review.knows(&manifest));
             review.knows(&manifest)
         };

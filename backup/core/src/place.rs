@@ -1,4 +1,4 @@
-//! A place: the folder `backup` of a disk or a bucket.
+//! Access to a place, which is the `backup` folder of a disk or bucket.
 
 use std::collections::BTreeMap;
 
@@ -8,15 +8,15 @@ use eggs_proto::{Message as _, pb};
 use crate::error::BackupError;
 use crate::files::{self, Name};
 
-/// The most names in one call of [`Place::delete`].
+/// Maximum number of names in one call to [`Place::delete`].
 pub const DELETE_MAX: usize = 256;
 
-/// Why a request for a file has failed.
+/// An error from a request for a backup file.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PlaceError {
     #[error("there is no such file")]
     Missing,
-    /// The place has checksums of its own, and one is wrong.
+    /// The file failed the disk's or bucket's own checksum verification.
     #[error("the file is damaged")]
     Corrupt,
     #[error("a file of that name has other bytes")]
@@ -25,29 +25,33 @@ pub enum PlaceError {
     Failed(String),
 }
 
-/// Files that never change. Their names are those of [`Name`], and none is longer than [`files::FILE_BYTES_MAX`].
+/// Storage for immutable backup files. The files are named as defined by [`BackupFileName`], and are at most
+/// [`files::FILE_BYTES_MAX`] bytes long.
 pub trait Place {
-    /// Stores a file whole or not at all. It is durable when this returns. A repetition succeeds, but a file with other bytes stays.
+    /// Stores a file atomically and durably. Storing the same bytes again succeeds, but an existing file with
+    /// different contents is never replaced.
     fn put(&self, name: &str, bytes: Bytes) -> impl Future<Output = Result<(), PlaceError>>;
 
     fn get(&self, name: &str) -> impl Future<Output = Result<Bytes, PlaceError>>;
 
-    /// The names of all files.
+    /// Returns the names of all files.
     fn list(&self) -> impl Future<Output = Result<Vec<String>, PlaceError>>;
 
-    /// Removes files, durably. A missing one is not an error.
+    /// Removes files durably. A missing file is not an error.
     fn delete(&self, names: &[String]) -> impl Future<Output = Result<(), PlaceError>>;
 }
 
-/// The files that a place had at one time. Those with foreign names are left out.
+/// The backup files that a place contained when it was listed. Files with unrecognized names are omitted.
 #[derive(Debug, Clone, Default)]
 pub struct Listing {
     names: BTreeMap<Name, String>,
 }
 
 impl Listing {
+    /// Lists the backup files in `place`.
+    ///
     /// # Errors
-    /// If the place does not answer.
+    /// Fails if the place does not respond.
     pub async fn read(place: &impl Place) -> Result<Listing, BackupError> {
         let listed = place.list().await.map_err(|error| BackupError::Place(error.to_string()))?;
         let names = listed.into_iter().filter_map(|text| Some((Name::parse(&text)?, text)));
@@ -58,30 +62,32 @@ impl Listing {
         self.names.keys().copied()
     }
 
-    /// The numbers of the manifests, the oldest first.
+    /// Returns the numbers of the manifests, oldest first.
     pub fn manifests(&self) -> Vec<u64> {
         let manifests = self.names().filter(|name| matches!(name, Name::Manifest(_)));
         manifests.map(Name::number).collect()
     }
 
-    /// The first file that the manifest names and the place lacks.
+    /// Returns the first file that `manifest` references but that is missing from the listing.
     pub fn lacks(&self, manifest: &pb::BackupManifest) -> Option<Name> {
         files::runs(manifest).flat_map(Name::of_run).find(|name| !self.names.contains_key(name))
     }
 }
 
-/// Reads a file and checks it. Returns its body.
+/// Reads and verifies a file, and returns its body.
 ///
 /// # Errors
-/// If the file is missing or damaged, or the place does not answer.
+/// Fails if the file is missing or damaged, or if the place does not respond.
 pub async fn read_file(place: &impl Place, name: Name) -> Result<Bytes, BackupError> {
     let text = name.to_string();
     let bytes = place.get(&text).await.map_err(|error| BackupError::of_file(&text, error))?;
     files::open(name, &bytes)
 }
 
+/// Reads and decodes the manifest with the given number.
+///
 /// # Errors
-/// As [`read_file`].
+/// Fails in the same cases as [`read_file`].
 pub async fn read_manifest(place: &impl Place, number: u64) -> Result<pb::BackupManifest, BackupError> {
     let name = Name::Manifest(number);
     let body = read_file(place, name).await?;
@@ -89,10 +95,10 @@ pub async fn read_manifest(place: &impl Place, number: u64) -> Result<pb::Backup
     manifest.ok_or_else(|| BackupError::Damaged(format!("{name} is not a manifest")))
 }
 
-/// The newest manifest of a place that can be read and has a backup.
+/// Returns the newest readable manifest in `place` that contains a backup.
 ///
 /// # Errors
-/// If the place does not answer, or a newer program has written there.
+/// Fails if the place does not respond, or if a newer version has written to it.
 pub async fn newest(place: &impl Place) -> Result<Option<pb::BackupManifest>, BackupError> {
     for number in Listing::read(place).await?.manifests().into_iter().rev() {
         match read_manifest(place, number).await {
@@ -104,15 +110,16 @@ pub async fn newest(place: &impl Place) -> Result<Option<pb::BackupManifest>, Ba
     Ok(None)
 }
 
-/// Reads every file of a manifest. A damaged one is removed, so that the place's writer misses it and begins afresh. That writer may
-/// remove files meanwhile.
+/// Reads and verifies every file of a manifest. A damaged file is removed, so that the place's writer notices
+/// that it is missing and starts a new backup from scratch. The writer may remove files concurrently.
 ///
 /// # Errors
-/// The first damage, or if the place does not answer.
+/// Fails at the first damaged file, or if the place does not respond.
 pub async fn scrub(place: &impl Place, manifest: &pb::BackupManifest) -> Result<(), BackupError> {
     let runs: Vec<pb::BackupRun> = files::runs(manifest).copied().collect();
     for run in runs {
-        // A run is useless without one of its files. So the files that exist bound the work, whatever number the manifest states.
+        // Stop at the first missing file, since the run is useless without it. This also bounds the work by
+        // the files that exist, whatever count the manifest states.
         for index in 0..run.files {
             if !scrub_file(place, Name::of_part(&run, index)).await? {
                 break;
@@ -122,7 +129,7 @@ pub async fn scrub(place: &impl Place, manifest: &pb::BackupManifest) -> Result<
     scrub_file(place, Name::Manifest(manifest.number)).await.map(drop)
 }
 
-/// Returns whether the file exists.
+/// Verifies one file, and deletes it if it is damaged. Returns whether the file exists.
 async fn scrub_file(place: &impl Place, name: Name) -> Result<bool, BackupError> {
     let text = name.to_string();
     let checked = match place.get(&text).await {
@@ -136,16 +143,16 @@ async fn scrub_file(place: &impl Place, name: Name) -> Result<bool, BackupError>
     checked.map(|_| true)
 }
 
-/// Removes the backups of a place that is no longer used.
+/// Removes all backups from a place that is no longer used.
 ///
 /// # Errors
-/// If the place does not answer.
+/// Fails if the place does not respond.
 pub async fn clear(place: &impl Place) -> Result<(), BackupError> {
     let listing = Listing::read(place).await?;
     delete(place, listing.names().collect()).await
 }
 
-/// Returns the length of the file.
+/// Adds the header and checksum to `body` and stores the file. Returns the length of the file.
 pub(crate) async fn write_file(place: &impl Place, name: Name, body: &[u8]) -> Result<u64, BackupError> {
     let text = name.to_string();
     let bytes = files::seal(name, body);
@@ -154,7 +161,7 @@ pub(crate) async fn write_file(place: &impl Place, name: Name, body: &[u8]) -> R
     Ok(length)
 }
 
-/// Manifests go first, so that none is left without its files.
+/// Deletes the named files. Manifests are deleted first, so that no manifest is left without its files.
 pub(crate) async fn delete(place: &impl Place, names: Vec<Name>) -> Result<(), BackupError> {
     let (manifests, parts): (Vec<Name>, Vec<Name>) =
         names.into_iter().partition(|name| matches!(name, Name::Manifest(_)));

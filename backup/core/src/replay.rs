@@ -1,4 +1,5 @@
-//! Brings one group back: the rows of its base, and then its entries up to the cut, with the machine that ships.
+//! Restores one group: loads the rows of its base snapshot, and then applies its log entries up to the cut,
+//! using the production state machine.
 
 use bytes::Bytes;
 use eggs_machine::group::{self, Applied};
@@ -7,13 +8,16 @@ use eggs_machine::{Batch, Machine, MemoryTable, Table, TableError, Tx};
 use eggs_proto::pb::{crossdir_command, write_op};
 use eggs_proto::{GroupId, Message as _, Time, pb};
 
-/// A commit ends once it has this many rows, because sled needs memory for each of them.
+/// Number of changed rows at which a batch is committed. Batches are limited because sled needs memory for
+/// each row in them.
 const COMMIT_ROWS: usize = 256;
 
-/// A table that a replay fills. It is empty at first.
+/// A table that a replay writes to. The table must be empty at the start.
 pub trait State: Table {
+    /// Applies `batch` to the table.
+    ///
     /// # Errors
-    /// If the table cannot be written.
+    /// Fails if the table cannot be written.
     fn commit(&mut self, batch: Batch) -> Result<(), TableError>;
 }
 
@@ -34,7 +38,8 @@ pub enum ReplayError {
     Table(#[from] TableError),
 }
 
-/// One group on its way to the cut. Give it the records of its base, and then those of the manifest's log, in order.
+/// Replays one group up to the backup's cut. Pass it the records of the group's base snapshot, and then the
+/// records of the manifest's log, in order.
 #[derive(Debug)]
 pub struct Replay<M, S> {
     machine: M,
@@ -42,13 +47,13 @@ pub struct Replay<M, S> {
     hash: StateHash,
     stored: pb::BackupGroup,
     cut: Time,
-    /// The last entry that it was given.
+    /// Index of the last log entry received.
     index: u64,
-    /// The entries after the cut. They only serve to check the state hash.
+    /// The entries after the cut. They are used only to verify the state hash.
     late: Vec<Bytes>,
 }
 
-/// A group as of the cut.
+/// The state of a group as of the backup's cut.
 #[derive(Debug)]
 pub struct Replayed<M, S> {
     machine: M,
@@ -58,8 +63,10 @@ pub struct Replayed<M, S> {
 }
 
 impl<M: Machine, S: State> Replay<M, S> {
+    /// Starts a replay of the group that `stored` describes.
+    ///
     /// # Errors
-    /// If the state cannot be written.
+    /// Fails if the state cannot be written.
     pub fn new(machine: M, state: S, stored: &pb::BackupGroup, cut: Time) -> Result<Self, ReplayError> {
         let mut replay = Replay {
             machine,
@@ -79,10 +86,11 @@ impl<M: Machine, S: State> Replay<M, S> {
         Ok(replay)
     }
 
-    /// Takes in a record. Those of other groups, and entries that the base covers, are passed over.
+    /// Processes one record. Skips records of other groups, and entries that the base snapshot already
+    /// covers.
     ///
     /// # Errors
-    /// If entries are missing, or the state cannot be written.
+    /// Fails if entries are missing, or if the state cannot be written.
     pub fn take(&mut self, record: &pb::BackupRecord) -> Result<(), ReplayError> {
         if record.group != self.stored.group {
             return Ok(());
@@ -99,15 +107,16 @@ impl<M: Machine, S: State> Replay<M, S> {
         while !rest.is_empty() && self.late.is_empty() {
             rest = self.apply_some(rest)?;
         }
-        // Copies, because the record's bytes are a part of a whole file.
+        // Copy the entries, because they are slices that would keep a whole file in memory.
         self.late.extend(rest.iter().map(|entry| Bytes::copy_from_slice(entry)));
         Ok(())
     }
 
-    /// Checks that all entries together give the state that the cluster had.
+    /// Verifies that applying all entries, including those after the cut, results in the state that the
+    /// cluster had. Returns the state as of the cut.
     ///
     /// # Errors
-    /// If they do not.
+    /// Fails if entries are missing or the state hash differs.
     pub fn finish(self) -> Result<Replayed<M, S>, ReplayError> {
         let group = self.group();
         if self.index < self.stored.index {
@@ -141,7 +150,8 @@ impl<M: Machine, S: State> Replay<M, S> {
         Ok(())
     }
 
-    /// Applies entries for one commit, or up to the first late one. Returns the others.
+    /// Applies entries until one batch is full or an entry after the cut is reached. Returns the remaining
+    /// entries.
     fn apply_some<'a>(&mut self, entries: &'a [Bytes]) -> Result<&'a [Bytes], TableError> {
         let mut tx = Tx::new(&self.state, self.hash);
         let mut rest = entries;
@@ -171,11 +181,12 @@ impl<M: Machine, S: State> Replay<M, S> {
 }
 
 impl<M: Machine, S: State> Replayed<M, S> {
-    /// Makes the group one of a new cluster. It leaves out the ids that the old cluster, and `restores` − 1 other restores since the
-    /// backup, may have given out (BK-4). Its clock passes `now`.
+    /// Prepares the group for use in a new cluster. Skips the ids that may have been allocated by the old
+    /// cluster, or by `restores` − 1 other restores since the backup (BK-4), and advances the group's clock
+    /// past `now`.
     ///
     /// # Errors
-    /// If the state cannot be written.
+    /// Fails if the state cannot be written.
     pub fn skip_numbers(&mut self, restores: u32, now: Time) -> Result<(), TableError> {
         let Some(command) = skip_command(self.group, restores) else { return Ok(()) };
         let entry = pb::LogEntry { time: now.0, command, ..pb::LogEntry::default() };
@@ -187,7 +198,8 @@ impl<M: Machine, S: State> Replayed<M, S> {
     }
 }
 
-/// The command with which a shard or the coordinator leaves out ids. `restores` is as in [`pb::SkipNumbers`].
+/// Returns the command that makes a shard or the coordinator skip ids, or `None` for any other group.
+/// `restores` has the same meaning as in [`pb::SkipNumbers`].
 pub fn skip_command(group: GroupId, restores: u32) -> Option<Bytes> {
     let skip = pb::SkipNumbers { restores };
     if group == GroupId::CROSSDIR {
@@ -200,7 +212,8 @@ pub fn skip_command(group: GroupId, restores: u32) -> Option<Bytes> {
     Some(pb::ShardCommand { ops, ..pb::ShardCommand::default() }.encode_to_vec().into())
 }
 
-/// Whether the entry runs at an instant after the cut. A repeated one does not run at all, and earlier ones may follow it.
+/// Returns whether `entry` executes at an instant after the cut. A duplicate entry does not execute at all,
+/// so entries from before the cut may still follow it.
 fn runs_after<M: Machine>(
     machine: &M,
     table: &dyn Table,

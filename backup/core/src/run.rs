@@ -1,4 +1,5 @@
-//! A run: a sequence of records, cut into files. Each record follows its length, a little-endian u32.
+//! Reads and writes runs. A run is a sequence of records that is split into files. Each record is prefixed
+//! with its length as a little-endian u32.
 
 use bytes::{Buf as _, BytesMut};
 use eggs_proto::{Message as _, pb};
@@ -7,7 +8,7 @@ use crate::error::BackupError;
 use crate::files::Name;
 use crate::place::{Place, read_file, write_file};
 
-/// Writes a run. It holds the bytes of one file and one record.
+/// Writes a run of records. Buffers at most one file and one record in memory.
 #[derive(Debug)]
 pub(crate) struct RunWriter {
     run: pb::BackupRun,
@@ -20,12 +21,13 @@ impl RunWriter {
         RunWriter { run: pb::BackupRun { number, id, files: 0, bytes: 0 }, file_bytes, buffer: Vec::new() }
     }
 
-    /// Begins with the records of another run.
+    /// Starts the run with `buffer`, which holds the encoded records of another run.
     pub(crate) fn with_tail(self, buffer: Vec<u8>) -> RunWriter {
         RunWriter { buffer, ..self }
     }
 
-    /// All records so far, if they are shorter than `bytes_max` and none is in a file yet.
+    /// Returns all records written so far, if they total less than `bytes_max` and none of them has been
+    /// flushed to a file yet.
     pub(crate) fn tail(&self, bytes_max: usize) -> Option<Vec<u8>> {
         (self.run.files == 0 && self.buffer.len() < bytes_max).then(|| self.buffer.clone())
     }
@@ -44,7 +46,7 @@ impl RunWriter {
         Ok(())
     }
 
-    /// Makes all records durable.
+    /// Writes the buffered records durably, and returns the description of the run.
     pub(crate) async fn finish(&mut self, place: &impl Place) -> Result<pb::BackupRun, BackupError> {
         if !self.buffer.is_empty() {
             self.write(place, self.buffer.len()).await?;
@@ -61,7 +63,7 @@ impl RunWriter {
     }
 }
 
-/// Reads a run, and checks each file. It holds the bytes of one file and one record.
+/// Reads a run of records and verifies each file. Buffers at most one file and one record in memory.
 #[derive(Debug)]
 pub struct RunReader {
     run: pb::BackupRun,
@@ -74,10 +76,10 @@ impl RunReader {
         RunReader { run: *run, files_read: 0, buffer: BytesMut::new() }
     }
 
-    /// `None` after the last record.
+    /// Returns the next record, or `None` after the last record.
     ///
     /// # Errors
-    /// If a file is missing or damaged, or the place does not answer.
+    /// Fails if a file is missing or damaged, or if the place does not respond.
     pub async fn next(&mut self, place: &impl Place) -> Result<Option<pb::BackupRecord>, BackupError> {
         loop {
             if let Some(record) = self.take_record()? {

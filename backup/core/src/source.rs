@@ -1,4 +1,4 @@
-//! The cluster, as the writer of a backup sees it.
+//! The interface through which a backup writer reads the cluster.
 
 use std::time::Duration;
 
@@ -6,7 +6,8 @@ use eggs_proto::{GroupId, Time, pb};
 
 use crate::lines::Review;
 
-/// Every request has a deadline. An error is one line for people.
+/// The cluster that is being backed up. Every request has a deadline, and errors are single human-readable
+/// lines.
 pub trait Source {
     /// Sends a request to the leader of `group`.
     fn read_log(
@@ -19,12 +20,12 @@ pub trait Source {
 
     fn pause(&self, pause: Duration) -> impl Future<Output = ()>;
 
-    /// The cluster's time.
+    /// Returns the cluster's current time.
     fn now(&self) -> Time;
 
-    /// By the latest map.
+    /// Returns the registry's record of diverged backups, according to the latest cluster map.
     fn review(&self) -> Review;
 
-    /// Any random number.
+    /// Returns a random number.
     fn entropy(&self) -> u64;
 }

@@ -1,10 +1,12 @@
-//! Writes the backups of one place.
+//! Writes the backups of one place (a disk or bucket).
 //!
-//! A *round* reads what the groups have committed ([`follow`]), takes an instant and makes sure that no entry before it is missing
-//! ([`cut`]), writes a manifest, and removes what no manifest needs ([`tidy`]).
+//! Each *round* reads the entries that the groups have committed ([`follow`]), picks an instant and ensures
+//! that no entry before it is missing ([`cut`]), writes a manifest, and removes the files that no manifest
+//! needs ([`tidy`]).
 //!
-//! Manifests are numbered, and a place refuses a second file of one name. So of two janitors only one continues a manifest, and each
-//! manifest names only files of the one before it and files with its own number (BK-3).
+//! Manifests are numbered, and a place rejects a second file with the same name. If two janitors write
+//! concurrently, only one of them can therefore continue a given manifest. Each manifest references only
+//! files of the previous manifest and files with its own number (BK-3).
 
 mod contents;
 mod cut;
@@ -28,18 +30,22 @@ use crate::place::{Listing, Place, read_manifest, write_file};
 use crate::run::RunWriter;
 use crate::source::Source;
 
-/// Sizes of what a place stores. The simulation makes them small.
+/// Size limits for the files and logs in a place. The simulation uses small values.
 #[derive(Debug, Clone, Copy)]
 pub struct Sizes {
-    /// The body of a file.
+    /// Maximum size of a file's body.
     pub file_bytes: usize,
-    /// A shorter run of entries is written again with those of the next round, so that a quiet cluster makes few files.
+    /// A run of entries that is shorter than this is rewritten together with the next round's entries, so
+    /// that a mostly idle cluster creates few files.
     pub tail_bytes: usize,
-    /// Groups get new bases once the log is longer than this, and than twice the bases …
+    /// Groups get new base snapshots once the log is larger than both this size and twice the size of all
+    /// bases.
     pub log_bytes_min: u64,
-    /// … or has more runs, each of which the manifest lists.
+    /// Groups get new base snapshots once the log has more than this many runs, because the manifest lists
+    /// every run.
     pub runs_max: usize,
-    /// A group with older entries gets a new base, too. So a purged name leaves the newest backup within twice this time.
+    /// A group gets a new base snapshot once its logged entries reach this age. A purged name therefore
+    /// disappears from the newest backup within twice this time.
     pub log_age_max: Duration,
 }
 
@@ -55,38 +61,42 @@ impl Default for Sizes {
     }
 }
 
-/// What a place should have.
+/// Configuration of a backup writer: which groups to back up, where to store them, and how long to keep the
+/// backups.
 #[derive(Debug, Clone)]
 pub struct Plan {
     pub cluster: ClusterId,
-    /// The disk or bucket.
+    /// The disk or bucket that stores the backups.
     pub place: BlockServiceId,
-    /// The shards and the coordinator.
+    /// The groups to back up: the shards and the coordinator.
     pub groups: Vec<GroupId>,
     pub keep: Keep,
     pub sizes: Sizes,
 }
 
-/// The writer of one place. After some errors it must be opened again: see [`BackupError::ends_writer`].
+/// Writes backups to one place. The writer must be reopened after some errors: see
+/// [`BackupError::ends_writer`].
 #[derive(Debug)]
 pub struct Writer<P> {
     place: P,
     plan: Plan,
-    /// The manifests in the place that could be read, by number.
+    /// The readable manifests in the place, by number.
     manifests: BTreeMap<u64, pb::BackupManifest>,
-    /// The next manifest, without its groups and its last run.
+    /// The next manifest to be written, without its groups and its last run.
     draft: pb::BackupManifest,
     groups: BTreeMap<GroupId, pb::BackupGroup>,
     log: RunWriter,
-    /// The groups that should get new bases.
+    /// The groups that need a new base snapshot, each with the reason.
     renewals: BTreeMap<GroupId, Renewal>,
 }
 
 impl<P: Place> Writer<P> {
-    /// Continues the newest manifest of the place. It begins afresh if that is damaged, or of another line.
+    /// Opens a writer that continues from the newest manifest in the place. Starts from scratch if that
+    /// manifest is damaged or belongs to another line (history).
     ///
     /// # Errors
-    /// If the place does not answer, a newer program has written there, or its backup is ahead of the cluster.
+    /// Fails if the place does not respond, if a newer version has written to it, or if its backup is ahead
+    /// of the cluster.
     pub async fn open(place: P, plan: Plan, source: &impl Source) -> Result<Writer<P>, BackupError> {
         let listing = Listing::read(&place).await?;
         let numbers = listing.manifests();
@@ -104,7 +114,8 @@ impl<P: Place> Writer<P> {
         };
         let mut last = numbers.last().copied().unwrap_or(0);
         if listing.names().any(|name| name.number() > last) {
-            // A round has failed, or is under way elsewhere. Its files may go once its number is taken.
+            // There are files without a manifest, so a round has failed or is in progress on another janitor.
+            // Claim that round's manifest number, after which its files can be deleted.
             last += 1;
             let newest = manifests.values().next_back().cloned().unwrap_or_default();
             let copy = pb::BackupManifest { number: last, ..newest };
@@ -126,12 +137,12 @@ impl<P: Place> Writer<P> {
         Ok(writer)
     }
 
-    /// The newest manifest that has a backup.
+    /// Returns the newest manifest that contains a backup.
     pub fn newest(&self) -> Option<&pb::BackupManifest> {
         self.backups().next_back()
     }
 
-    /// The oldest manifest whose blocks must stay.
+    /// Returns the oldest manifest whose blocks must not be erased.
     pub fn oldest_promised(&self) -> Option<&pb::BackupManifest> {
         match self.plan.keep {
             Keep::Newest => self.newest(),
@@ -139,17 +150,20 @@ impl<P: Place> Writer<P> {
         }
     }
 
-    /// Call this only after [`Writer::cut`] or [`Writer::tidy`] has succeeded: until then another janitor may have overtaken this one.
+    /// Returns which garbage must be kept for this place's backups. Call this only after
+    /// [`BackupWriter::cut`] or [`BackupWriter::tidy`] has succeeded, because until then another janitor may
+    /// have written a newer manifest.
     pub fn promise(&self) -> Promise {
         self.oldest_promised().map(Promise::of).unwrap_or_default()
     }
 
-    /// Whether a cut would have something new of the shards or the coordinator, by the indexes in a map. This wakes no group.
+    /// Returns whether a new cut would capture new changes of the shards or the coordinator. Uses the log
+    /// indexes in `map`, so it does not wake any group.
     pub fn is_behind(&self, map: &pb::ClusterMapReply) -> bool {
         self.has_news() || self.lacks_entries(map)
     }
 
-    /// Whether [`Writer::follow`] would read something, by the same indexes.
+    /// Returns whether [`BackupWriter::follow`] would read new entries, judging by the log indexes in `map`.
     pub fn lacks_entries(&self, map: &pb::ClusterMapReply) -> bool {
         let is_ahead = |place: &pb::GroupPlace| {
             let group = self.groups.get(&GroupId(place.group as u16));
@@ -158,10 +172,10 @@ impl<P: Place> Writer<P> {
         map.groups.iter().any(is_ahead)
     }
 
-    /// Whether the place lacks a change of the registry.
+    /// Returns whether the registry has changed since the place's newest backup.
     ///
     /// # Errors
-    /// If the registry does not answer.
+    /// Fails if the registry does not respond.
     pub async fn lacks_registry(&self, source: &impl Source) -> Result<bool, BackupError> {
         let known_digest = self.newest().map(|newest| newest.registry_digest.clone()).unwrap_or_default();
         let op = pb::ReadRegistry { known_digest: known_digest.clone(), after: Bytes::new() };
@@ -169,14 +183,14 @@ impl<P: Place> Writer<P> {
         Ok(reply.digest != known_digest)
     }
 
-    /// Whether a round would let old files go, which may have purged names.
+    /// Returns whether a round would remove old files, which may still contain purged names.
     pub fn is_stale(&self, source: &impl Source) -> bool {
         let has_old_log =
             self.groups.values().any(|stored| follow::is_old(stored, source.now(), self.plan.sizes));
         has_old_log || self.staying(source).len() < self.manifests.len()
     }
 
-    /// Makes the next backup use no file from before this instant.
+    /// Ensures that the next backup reuses no file that was written before `instant`.
     pub fn distrust_before(&mut self, instant: Time, source: &impl Source) {
         if Time(self.draft.begun_at) < instant {
             self.renewals.clear();
@@ -188,7 +202,7 @@ impl<P: Place> Writer<P> {
         self.plan.keep = keep;
     }
 
-    /// Whether the draft has something that a restore of the newest manifest would not bring.
+    /// Returns whether the draft contains changes that a restore of the newest manifest would lack.
     fn has_news(&self) -> bool {
         let Some(newest) = self.newest() else { return true };
         let is_same = self.groups.values().eq(&newest.groups) && self.draft.registry == newest.registry;
@@ -203,7 +217,7 @@ impl<P: Place> Writer<P> {
         self.manifests.values().filter(|manifest| manifest.cut != 0)
     }
 
-    /// Makes `continued` the beginning of the manifest with this number.
+    /// Starts the draft of manifest `number`, based on the manifest `continued`.
     fn begin_draft(&mut self, mut continued: pb::BackupManifest, number: u64, source: &impl Source) {
         let empty =
             |&group: &GroupId| (group, pb::BackupGroup { group: group.0.into(), ..Default::default() });

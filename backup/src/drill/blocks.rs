@@ -1,6 +1,7 @@
-//! Checks that the living cluster has the blocks that a backup names (BK-2, BK-6).
+//! Checks that the live cluster has the blocks that a backup references (BK-2, BK-6).
 //!
-//! While the shards are replayed, each writes its spans to a file. They are checked from there, a batch at a time.
+//! During the replay, the spans of each shard are written to a file. The check then reads them from those
+//! files in batches.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -18,19 +19,19 @@ use crate::error::Result;
 use crate::folder::{RecordReader, RecordWriter, WorkFolder};
 use crate::progress::{Progress, Stage};
 
-/// Spans whose blocks are asked for together.
+/// Number of spans whose blocks are checked in one batch.
 const BATCH_SPANS: usize = 512;
-/// Objects that are read at one time. Each takes the memory of a span.
+/// Maximum number of bucket objects that are read concurrently. Each read holds a whole span in memory.
 const OBJECTS_IN_FLIGHT: usize = 2;
-/// How often, and with which pause, a block service is asked that is busy or does not answer.
+/// Maximum number of attempts, `TRY_PAUSE` apart, to query a block service that is busy or unresponsive.
 const TRIES_MAX: usize = 3;
 const TRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// The spans of a backup.
+/// The spans that a backup references, stored in one temporary file per shard.
 #[derive(Debug)]
 pub(super) struct Spans {
     folder: Arc<WorkFolder>,
-    /// Set if the place is a bucket, which must be enough alone.
+    /// Set if the backup is in a bucket. The bucket must then be sufficient for a restore without any disks.
     bucket: Option<BucketPlace>,
     count: AtomicU64,
 }
@@ -41,23 +42,23 @@ pub(super) struct BucketPlace {
     pub complete_at: Time,
 }
 
-/// What a drill has found of the spans of a backup.
+/// Results of a drill's check of the spans in a backup.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SpanCounts {
     pub checked: u64,
-    /// Those that were read whole, and their bytes.
+    /// Number of spans that were read in full. `read_bytes` is their total size.
     pub read: u64,
     pub read_bytes: u64,
-    /// Too few of their blocks are there.
+    /// Number of spans that have too few blocks left to be read.
     pub lost: u64,
-    /// The file of the first of those.
+    /// The file that contains the first lost span.
     pub first_lost: Option<InodeId>,
 }
 
 struct Checker<'a> {
     upkeep: &'a Upkeep,
-    /// The flags of the disks and buckets that work.
+    /// Flags of the working disks and buckets, by block service id.
     services: BTreeMap<u64, u32>,
     bucket: Option<BlockServiceId>,
     counts: SpanCounts,
@@ -66,7 +67,7 @@ struct Checker<'a> {
 struct Item {
     file: InodeId,
     span: pb::Span,
-    /// All of it is read.
+    /// Whether this span was sampled to be read in full.
     is_read: bool,
 }
 
@@ -80,7 +81,8 @@ impl Spans {
         inventory::spans(view, |file, row, span| {
             let changed_at = Time(row.created_at.max(row.changed_at).max(row.spans_changed_at));
             let is_later = |bucket: BucketPlace| changed_at >= bucket.complete_at;
-            // The bucket does not promise these yet.
+            // Skip spans that changed at or after `complete_at`: the bucket is not yet guaranteed to have a
+            // copy of them.
             if span.is_only_on_disks() && self.bucket.is_some_and(is_later) {
                 return Ok(());
             }
@@ -90,7 +92,8 @@ impl Spans {
         records.finish()
     }
 
-    /// Looks for the blocks of all spans, and reads those of a `share` of them, from 0 to 1.
+    /// Checks that the blocks of all spans exist, and reads a sample of the spans in full. `share` is the
+    /// fraction to read, from 0 to 1.
     pub async fn check(
         &self,
         upkeep: &Upkeep,
@@ -103,7 +106,7 @@ impl Spans {
         let services = working.map(|info| (info.id, info.flags)).collect();
         let bucket = self.bucket.map(|bucket| bucket.id);
         let mut checker = Checker { upkeep, services, bucket, counts: SpanCounts::default() };
-        // Each drill begins elsewhere, so it reads other spans.
+        // Start at a random offset, so that each drill samples different spans.
         let mut due = f64::from(getrandom::u32().unwrap_or(0)) / (f64::from(u32::MAX) + 1.0);
         let mut batch = Vec::new();
         for shard in ShardId::all() {
@@ -142,7 +145,7 @@ impl Checker<'_> {
         self.counts.first_lost = self.counts.first_lost.or(lost.first().map(|item| item.file));
     }
 
-    /// The spans of which the disks have too few blocks.
+    /// Returns the spans that have too few blocks on disks to be read.
     async fn not_on_disks(&self, mut items: Vec<Item>) -> Vec<Item> {
         let mut right = vec![0; items.len()];
         for is_read in [false, true] {
@@ -160,7 +163,7 @@ impl Checker<'_> {
         items
     }
 
-    /// The spans without a good object.
+    /// Returns the spans that have no intact object in a bucket.
     async fn not_in_bucket(&self, items: Vec<Item>) -> Vec<Item> {
         let object = |(index, item): (usize, &Item)| {
             let object = expected(&item.span).find(|block| self.is_bucket(block) == Some(true))?;
@@ -190,7 +193,8 @@ impl Checker<'_> {
         false
     }
 
-    /// Each block comes with the index of its span. Returns that index for each block that is right.
+    /// Verifies `blocks`, each of which is paired with the index of its span. Returns that index once for
+    /// every block that passes.
     async fn right_ones(&self, mut blocks: Vec<(usize, pb::ExpectedBlock)>, look: Look) -> Vec<usize> {
         let mut right = Vec::new();
         for tries in 0..TRIES_MAX {
@@ -216,7 +220,8 @@ impl Checker<'_> {
         right
     }
 
-    /// `None`: its block service is gone, or does not work.
+    /// Returns whether `block` is stored in a bucket, or `None` if its block service was removed or is not
+    /// working.
     fn is_bucket(&self, block: &pb::ExpectedBlock) -> Option<bool> {
         self.services.get(&block.block_service).map(|&of_service| flags::is_bucket(of_service))
     }
@@ -224,9 +229,10 @@ impl Checker<'_> {
 
 #[derive(Debug, Clone, Copy)]
 enum Look {
-    /// Whether a disk has the block.
+    /// Checks only that a disk has the block.
     Find,
-    /// A disk reads all of the block. A bucket compares its size and its noted CRC.
+    /// Verifies the block. A disk reads the whole block, and a bucket compares the object's size and recorded
+    /// CRC.
     Check,
 }
 

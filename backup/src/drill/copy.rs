@@ -12,13 +12,16 @@ use crate::folder::WorkFolder;
 use crate::progress::{Progress, Stage};
 use crate::rebuild::HOST;
 
-/// The copy shares its machine with everything else, and a request that fails would fail the drill.
+/// Timeout for requests to the rebuilt copy. It is long because the copy shares its machine with other
+/// processes, and a failed request would fail the drill.
 const REQUEST_MAX: Duration = Duration::from_secs(120);
-/// The time for the transactions that were under way at the cut. Some wait for the end of a lease.
+/// Maximum time to wait for the transactions that were in progress at the backup's cut. Some of them must
+/// wait for a lease to expire.
 const TRANSACTIONS_MAX: Duration = Duration::from_secs(600);
 const LOOK_PAUSE: Duration = Duration::from_millis(20);
 
-/// The stores are closed again when this returns, also after `stop`.
+/// Starts the rebuilt stores in `folder` and runs fsck on them. The stores are closed before this function
+/// returns, even if `stop` was cancelled.
 pub(super) async fn fsck(
     folder: &WorkFolder,
     progress: &Progress,
@@ -38,7 +41,7 @@ pub(super) async fn fsck(
     report
 }
 
-/// The findings in one line, if there are any.
+/// Summarizes the findings of fsck in one line. Returns `None` if there are no findings.
 pub(super) fn problem(report: &FsckReport) -> Option<String> {
     let first = report.findings.first()?;
     let findings = count(report.findings.len() as u64, "finding", "findings");
@@ -60,7 +63,8 @@ async fn until_finished(client: &Client) -> Result<(), ClientError> {
     Ok(())
 }
 
-/// An error of the copy must not pass for one of the living cluster.
+/// Reports a failed request to the rebuilt copy as damage to the backup, so that it is not mistaken for an
+/// error from the live cluster.
 fn unanswered(error: ClientError) -> Error {
     Error::damaged(format_args!("fsck of its copy has failed: {error}"))
 }

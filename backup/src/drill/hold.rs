@@ -1,6 +1,8 @@
-//! The hold of a drill: while it lasts, the janitor removes no file of a backup, and erases no block that the newest ones name.
+//! Protects backups during a drill. While the drill's hold lasts, the janitor removes no backup file, and
+//! erases no block that the newest backups reference.
 //!
-//! It is short and renewed, so that a drill that was killed does not keep space for long.
+//! The hold is short and is renewed periodically, so that a killed drill does not prevent space from being
+//! freed for long.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -13,14 +15,15 @@ use crate::error::{Error, Result};
 
 const HOLD: Duration = Duration::from_secs(600);
 const RENEWAL_PAUSE: Duration = Duration::from_secs(60);
-/// The janitor learns of the hold from the map, and reports it with its next heartbeat.
+/// Maximum time to wait for the janitor to acknowledge the hold. The janitor learns of the hold from the
+/// cluster map, and reports it in its next heartbeat.
 const OBEYED_MAX: Duration = Duration::from_secs(120);
 const LOOK_PAUSE: Duration = Duration::from_millis(50);
 
 #[derive(Debug)]
 pub(super) struct Hold<'a> {
     client: &'a Client,
-    /// As in [`pb::BackupSettings`].
+    /// Expiry time of the hold, as stored in `held_until` of [`pb::BackupSettings`].
     until: Cell<u64>,
 }
 
@@ -31,7 +34,8 @@ impl<'a> Hold<'a> {
         Ok(hold)
     }
 
-    /// Returns the first map in which the janitor obeys the hold.
+    /// Waits until the janitor has acknowledged the hold, and returns the first cluster map that shows the
+    /// acknowledgement.
     pub async fn until_obeyed(&self) -> Result<pb::ClusterMapReply> {
         let until = self.until.get();
         let obeyed = async {
@@ -46,7 +50,7 @@ impl<'a> Hold<'a> {
         tokio::time::timeout(OBEYED_MAX, obeyed).await.unwrap_or(Err(Error::NoJanitor))
     }
 
-    /// Renews the hold, and ends only once it is lost.
+    /// Renews the hold periodically. Returns only when the hold has been lost.
     pub async fn keep(&self) -> Error {
         loop {
             tokio::time::sleep(RENEWAL_PAUSE).await;
@@ -56,7 +60,8 @@ impl<'a> Hold<'a> {
             };
             match renewed.await {
                 Ok(()) => {}
-                // The hold outlasts many renewals, and the next check tells whether it has.
+                // The hold survives several failed renewals, and the next check detects whether it has
+                // expired.
                 Err(Error::Client(error)) => {
                     tracing::debug!(%error, "the hold of the drill is not renewed yet");
                 }
@@ -65,9 +70,10 @@ impl<'a> Hold<'a> {
         }
     }
 
-    /// Fails if the hold has not lasted until now.
+    /// Fails if the hold has expired or was ended.
     pub async fn check(&self) -> Result {
-        // A renewal that ends meanwhile may be later than the map.
+        // Read the expiry before fetching the map, because a concurrent renewal may set an expiry that the
+        // map does not show yet.
         let until = self.until.get();
         let map = self.client.cluster_map().await?;
         let held_until = map.backup_settings.map_or(0, |settings| settings.held_until);

@@ -1,7 +1,8 @@
-//! The data directory of a restore: what is left in it, and how the new stores get there.
+//! Manages the data directory of a restore: finds the remains of the old cluster, and moves the new stores
+//! into place.
 //!
-//! Nothing of the old cluster is deleted. A killed restore leaves stores that have never run, and the next one moves them aside like old
-//! ones.
+//! No data of the old cluster is deleted. A killed restore leaves stores that have never run, and the next
+//! restore moves them aside as it does with old stores.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, ErrorKind, Write as _};
@@ -20,33 +21,37 @@ use super::PACKAGED_DATA;
 use crate::error::{Error, Result, about};
 use crate::folder::WorkFolder;
 
-/// The stores of a host. The first one gets [`NEW_SECRET`], so it is moved first.
+/// Folder names of a host's stores. The registry's store comes first, because it receives the [`NEW_SECRET`]
+/// marker and must be moved first.
 const STORES: [&str; 3] = ["shuckle", "shard", "crossdir"];
 /// The files that describe the old cluster.
 const DESCRIPTIONS: [&str; 2] = ["FORMAT", "cluster.toml"];
 const SECRET: &str = "secret";
-/// In the folder of a host of `eggsctl up --replicas`.
+/// Path of the copy of the secret in the folder of a host that `eggsctl up --replicas` created.
 const COPY_OF_SECRET: &str = "copies/secret";
 const WORK: &str = "restoring";
 const DISKS: &str = "disks";
-/// How the names of the folders for what a restore replaces begin.
+/// Name prefix of the folders into which a restore moves the files that it replaces.
 const ASIDE: &str = "before-restore-";
-/// An empty file in the registry's store. Until that store has run, it says that the secret beside it is not the old cluster's.
+/// Name of an empty marker file in the registry's store. Until that store has run, the marker means that the
+/// secret in the data directory is new and is not the old cluster's secret.
 const NEW_SECRET: &str = "has-new-secret";
-/// These do not show whose a directory is.
+/// Directory entries that are ignored when deciding whether a directory belongs to another program.
 const NEUTRAL: [&str; 7] =
     ["lost+found", "LOCK", "log", "registries", "s3-address", "listen-address", "grown.toml"];
-/// A killed process may take a moment to release its locks.
+/// Number of attempts to take a lock. A killed process may take a moment to release its locks.
 const LOCK_TRIES: usize = 20;
 const LOCK_PAUSE: Duration = Duration::from_millis(50);
 
-/// A data directory that this restore has to itself. If it was made for the restore and is still empty, dropping this removes it.
+/// A data directory that this restore has locked exclusively. If the restore created the directory and it is
+/// still empty, dropping this value removes it.
 #[derive(Debug)]
 pub(super) struct Data {
     path: PathBuf,
-    /// The folders that were made, the deepest first.
+    /// The folders that this restore created, deepest first.
     made: Vec<PathBuf>,
-    /// The directory itself, so that a restore that is refused leaves no file.
+    /// The open directory that holds the lock. Locking the directory itself means that a rejected restore
+    /// leaves no lock file behind.
     locked: File,
 }
 
@@ -58,7 +63,8 @@ pub(super) struct OldSecret {
 }
 
 impl Data {
-    /// Makes the directory if it is missing. Refuses one that a restore must not change.
+    /// Locks the data directory, creating it if necessary. Fails if it is a directory that a restore must not
+    /// modify.
     pub fn open(path: &Path, disks: &[PathBuf]) -> Result<Data> {
         let made = path.ancestors().take_while(|above| !above.exists()).map(Path::to_owned).collect();
         fs::create_dir_all(path).map_err(about(path))?;
@@ -72,7 +78,8 @@ impl Data {
             check_owner(if secret.exists() { &secret } else { path })?;
         }
         data.check_kind(disks)?;
-        // `eggsctl up` does not start beside it, so it goes also if this restore is refused.
+        // `eggsctl up` does not start while a work folder exists, so remove a leftover folder even if this
+        // restore is then rejected.
         data.remove_work()?;
         data.check_stores()?;
         Ok(data)
@@ -82,14 +89,15 @@ impl Data {
         &self.path
     }
 
-    /// Whether this is the directory of the packaged services, and they have no secret there, as on a reinstalled system. The owners of
-    /// the directory and the disks do not matter then, because `eggsctl host init` must follow, and gives all of them to the services.
+    /// Returns whether this is the data directory of the packaged services and they have no secret there yet,
+    /// as on a reinstalled system. In that case the owners of the directory and the disks do not matter,
+    /// because `eggsctl host init` must be run next, and it transfers ownership to the services.
     pub fn awaits_setup(&self) -> bool {
         let is_used = self.path.join(SECRET).metadata().is_ok_and(|secret| secret.uid() != 0);
         self.path == Path::new(PACKAGED_DATA) && !is_used
     }
 
-    /// Refuses stores that are in use, or cannot be moved.
+    /// Fails if an old store is in use or cannot be moved.
     pub fn check_stores(&self) -> Result {
         for folder in self.hosts().into_iter().chain(self.stores()) {
             let in_use =
@@ -104,7 +112,7 @@ impl Data {
         }
     }
 
-    /// Refuses stores that look complete, unless the `backup` has changes that they lack.
+    /// Fails if the old stores look complete, unless `backup` has changes that they lack.
     pub fn check_replaceable(&self, backup: Option<&pb::BackupManifest>) -> Result {
         let mut hosts = self.hosts();
         hosts.retain(|host| STORES.iter().any(|name| host.join(name).exists()));
@@ -116,12 +124,12 @@ impl Data {
         }
     }
 
-    /// The old stores, whole or not.
+    /// Returns the paths of the old stores, whether or not they are intact.
     pub fn stores(&self) -> Vec<PathBuf> {
         self.existing(&STORES)
     }
 
-    /// The disks in the folders where `eggsctl up` makes them.
+    /// Returns the disks that exist in the folders where `eggsctl up` creates disks.
     pub fn own_disks(&self) -> Vec<PathBuf> {
         let folders = self.hosts().into_iter().filter_map(|host| host.join(DISKS).read_dir().ok());
         let folders = folders.flatten().flatten().map(|entry| entry.path());
@@ -131,7 +139,8 @@ impl Data {
         disks
     }
 
-    /// The secret in the file that people have named, else the one that is left here.
+    /// Loads the old cluster's secret from the file that the user `named`, or otherwise from the data
+    /// directory.
     pub fn old_secret(&self, named: Option<&Path>) -> Result<Option<OldSecret>> {
         let registry = self.path.join(STORES[0]);
         let is_new = registry.join(NEW_SECRET).exists() && !has_run(&registry);
@@ -144,12 +153,13 @@ impl Data {
         Ok(Some(OldSecret { secret: Secret::load(&path)?, path }))
     }
 
-    /// Makes the folder for unfinished work.
+    /// Creates the temporary folder in which the new stores are built.
     pub fn work_folder(&self) -> Result<Arc<WorkFolder>> {
         WorkFolder::create(self.path.join(WORK))
     }
 
-    /// Moves what is left of the old cluster into folders named `aside`, and the new stores and the secret to their places, durably.
+    /// Moves the remains of the old cluster into folders named `aside`, and installs the new stores and the
+    /// secret. The changes are durable when this function returns.
     pub fn place(
         &self,
         work: &WorkFolder,
@@ -181,18 +191,20 @@ impl Data {
             Some(old) => write_secret(&old.secret, work.path(), &own).map_err(about(&own))?,
             None => _ = Secret::create(&own)?,
         }
-        // These come last, because a restore that is run again may need their secret. It may also be the only right one.
+        // Move the `copies` folders last, because a repeated restore may need the secret in them, which may
+        // also be the only correct one.
         for copies in self.existing(&[COPY_OF_SECRET]).iter().filter_map(|copy| copy.parent()) {
             move_aside(copies, aside).map_err(about(copies))?;
         }
         if is_closed {
-            // `eggsctl host init` asks the secret whether the cluster is closed.
+            // Record with the secret that the cluster is closed, because `eggsctl host init` looks it up
+            // there.
             Secret::load(&own)?.gate().learn_closed();
         }
         Ok(())
     }
 
-    /// Removes what a killed restore has left.
+    /// Removes the work folder that a killed restore left behind.
     fn remove_work(&self) -> Result {
         let path = self.path.join(WORK);
         match fs::remove_dir_all(&path) {
@@ -201,7 +213,7 @@ impl Data {
         }
     }
 
-    /// Refuses a directory of something else, or of a newer program.
+    /// Fails if the directory belongs to something other than a cluster, or was written by a newer version.
     fn check_kind(&self, disks: &[PathBuf]) -> Result {
         match DataDirectory::peek(&self.path, "embedded") {
             Err(error)
@@ -222,7 +234,7 @@ impl Data {
         }
         for entry in self.path.read_dir().map_err(about(&self.path))? {
             let name = entry.map_err(about(&self.path))?.file_name();
-            // A restore that was interrupted may have left nothing else.
+            // An interrupted restore may have left nothing but its `before-restore-` folder.
             let is_aside = name.as_encoded_bytes().starts_with(ASIDE.as_bytes());
             if !is_aside && !NEUTRAL.iter().any(|neutral| name == **neutral) {
                 let problem = Problem::Foreign { example: name.to_string_lossy().into_owned() };
@@ -232,7 +244,7 @@ impl Data {
         Ok(())
     }
 
-    /// The directory, and the folders that `eggsctl up --replicas` may have made in it.
+    /// Returns the data directory and the host folders that `eggsctl up --replicas` may have created in it.
     fn hosts(&self) -> Vec<PathBuf> {
         let hosts_max = REPLICAS.into_iter().max().unwrap_or(1);
         let folders = (1..=hosts_max).map(|number| self.path.join(format!("host-{number}")));
@@ -248,14 +260,16 @@ impl Data {
 
 impl Drop for Data {
     fn drop(&mut self) {
-        // If the work folder came back after a power cut, `eggsctl up` would not start.
+        // Make the removal of the work folder durable. If the folder reappeared after a power failure,
+        // `eggsctl up` would not start.
         let _ = self.locked.sync_all();
-        // A folder with anything in it stays.
+        // `remove_dir` removes only empty folders, so a folder with contents is kept.
         let _ = self.made.iter().try_for_each(fs::remove_dir);
     }
 }
 
-/// Refuses a directory in which a read-only restore would move or change anything.
+/// Fails if a read-only restore into `path` would move or modify anything: the directory must be empty and
+/// outside the disks.
 pub(super) fn check_unused(path: &Path, disks: &[PathBuf]) -> Result {
     let mut entries = path.read_dir().into_iter().flatten().flatten();
     let is_used = entries.any(|entry| entry.file_name() != WORK && entry.file_name() != "lost+found");
@@ -265,12 +279,14 @@ pub(super) fn check_unused(path: &Path, disks: &[PathBuf]) -> Result {
     if is_used || is_on_disk { Err(Error::NotEmpty(path.to_owned())) } else { Ok(()) }
 }
 
-/// The name of the folders for what the restore of this cluster replaces.
+/// Returns the name of the folders into which the restore that creates `cluster` moves the files that it
+/// replaces.
 pub(super) fn aside_name(cluster: ClusterId) -> String {
     format!("{ASIDE}{:.8}", cluster.to_string())
 }
 
-/// Refuses root where another user runs the services, who could not open the files that root makes.
+/// Fails if this process runs as root and `path` belongs to another user. The services run as that user, and
+/// could not open files that root creates.
 pub(super) fn check_owner(path: &Path) -> Result {
     let owner = path.metadata().map_err(about(path))?.uid();
     if rustix::process::geteuid().is_root() && owner != 0 {
@@ -280,7 +296,7 @@ pub(super) fn check_owner(path: &Path) -> Result {
     }
 }
 
-/// Returns false if another process holds the lock.
+/// Locks `file`, retrying briefly. Returns false if another process holds the lock.
 fn lock(file: &File) -> io::Result<bool> {
     for _ in 0..LOCK_TRIES {
         match file.try_lock() {
@@ -292,7 +308,8 @@ fn lock(file: &File) -> io::Result<bool> {
     Ok(false)
 }
 
-/// Whether a store may have something that no backup has. Only a start can tell whether its snapshots are whole.
+/// Returns whether a store looks complete, and so may contain changes that no backup has. Only starting the
+/// store can show whether its snapshots are intact.
 fn looks_complete(store: &Path, kind: &str) -> bool {
     let has_log = store.join("log").read_dir().is_ok_and(|mut files| files.next().is_some());
     let is_whole = || match DataDirectory::peek(store, kind) {
@@ -302,7 +319,8 @@ fn looks_complete(store: &Path, kind: &str) -> bool {
     has_log && has_run(store) && is_whole()
 }
 
-/// Only a start makes these. People may have deleted one of them.
+/// Returns whether a store has ever been started, by looking for files that only a start creates. Any one of
+/// them is enough, because the user may have deleted another.
 fn has_run(store: &Path) -> bool {
     ["state", "written.boot", "ballast"].iter().any(|name| store.join(name).exists())
 }
@@ -315,7 +333,7 @@ fn is_mount_point(path: &Path) -> bool {
         .is_some_and(|(own, above)| own.is_dir() && own.dev() != above.dev())
 }
 
-/// Moves a file into a folder beside it, which is on the same file system.
+/// Moves `path` into a sibling folder named `aside`, which keeps it on the same file system.
 fn move_aside(path: &Path, aside: &str) -> io::Result<()> {
     let (Some(folder), Some(name)) = (path.parent(), path.file_name()) else { return Ok(()) };
     let aside = folder.join(aside);
@@ -325,7 +343,8 @@ fn move_aside(path: &Path, aside: &str) -> io::Result<()> {
     sync(folder)
 }
 
-/// Writes it in the work folder first, so that no process ever reads half a secret.
+/// Writes `secret` to the work folder and then renames it to `path`, so that no process can read a partially
+/// written secret.
 fn write_secret(secret: &Secret, work: &Path, path: &Path) -> io::Result<()> {
     let new = work.join(SECRET);
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&new)?;

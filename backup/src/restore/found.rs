@@ -1,4 +1,5 @@
-//! The backups on all disks and buckets of a restore, and the order in which it tries them.
+//! Finds the backups on all disks and buckets given to a restore, and determines the order in which to try
+//! them.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -15,33 +16,37 @@ use super::plan::Note;
 use crate::error::{Error, Result};
 
 const MANIFESTS_IN_FLIGHT: usize = 8;
-/// The places of a cluster make their cuts at about the same time. One that is further behind was failing, or no longer a place.
+/// Maximum time by which a backup may lag behind the newest one and still count as current. All places of a
+/// cluster make their cuts at about the same time, so a place that lags further was failing or no longer
+/// received backups.
 const BEHIND_MAX: Duration = Duration::from_secs(60);
 
-/// A manifest that has a backup.
+/// A backup that a restore could use: a manifest with a cut, and the disk or bucket on which it was found.
 #[derive(Debug)]
 pub(super) struct Found<'a> {
     pub place: &'a Given,
     pub manifest: pb::BackupManifest,
-    /// The first of its files that the place does not have.
+    /// The first file that the manifest references but that is missing from the disk or bucket, if any.
     pub lacks: Option<Name>,
-    /// Its place has no later cut, and no later manifest that is damaged.
+    /// Whether this is the newest backup in its place, that is, the place has neither a later cut nor a
+    /// later, damaged manifest.
     is_last: bool,
 }
 
-/// All backups: those of the latest restore first, and then the newest. A place or a manifest that cannot be read gets a note.
+/// Returns all backups, sorted by restore count and then by cut, highest first. Adds a note for each place or
+/// manifest that cannot be read.
 pub(super) async fn all<'a>(given: &'a [Given], notes: &mut Vec<Note>) -> Result<Vec<Found<'a>>> {
     let mut all = Vec::new();
     for place in given {
         all.extend(in_place(place, notes).await?);
     }
-    // A failed round leaves a manifest twice.
+    // After a failed backup round, a place contains two copies of the same manifest.
     all.dedup_by(|one, other| one.place.id == other.place.id && one.manifest.cut == other.manifest.cut);
     all.sort_by_key(|found| Reverse((found.manifest.restores, found.manifest.cut)));
     Ok(all)
 }
 
-/// The newest first.
+/// Returns the backups on one disk or bucket, newest first.
 async fn in_place<'a>(place: &'a Given, notes: &mut Vec<Note>) -> Result<Vec<Found<'a>>> {
     let mut pass_over = |error: Error| {
         if !place.is_passed_over_after(&error) {
@@ -79,20 +84,21 @@ impl Found<'_> {
         ClusterId::from_bytes(&self.manifest.cluster_id)
     }
 
-    /// Whether a restore of the best of `all` would pass over it.
+    /// Returns whether restoring the best backup in `all` would lose changes that this backup has.
     pub fn competes_with(&self, all: &[Found<'_>]) -> bool {
         all.first().is_some_and(|best| lines::competes(&best.manifest, &self.manifest))
     }
 
-    /// The latest of `all`, if that is later than this one.
+    /// Returns the latest backup in `all`, if it is later than this backup.
     pub fn newer(&self, all: &[Found<'_>]) -> Option<pb::NewerBackup> {
         let latest = all.iter().filter(|other| other.cut() > self.cut()).max_by_key(|other| other.cut())?;
         Some(pb::NewerBackup { block_service: latest.place.id.0, cut: latest.manifest.cut })
     }
 
-    /// Whether the cluster has kept the blocks that it names on these disks and buckets (BK-2).
+    /// Returns whether the old cluster guaranteed to keep the blocks that this backup references on the
+    /// `given` disks and buckets (BK-2).
     pub fn is_promised(&self, given: &[Given], all: &[Found<'_>]) -> bool {
-        // No block on a disk waits for the backups of a bucket.
+        // Backups in a bucket do not protect blocks on disks from being erased.
         if self.place.as_disk().is_none() {
             return given.iter().all(|one| one.as_disk().is_none());
         }
@@ -100,7 +106,8 @@ impl Found<'_> {
         self.is_last && newest.since(self.cut()) <= BEHIND_MAX
     }
 
-    /// Refuses a disk whose cluster came from a later restore, and has made a backup since.
+    /// Fails if a disk belongs to a cluster that was created by a later restore than this backup's cluster,
+    /// and that has made a backup since.
     pub fn check_later_restores(&self, given: &[Given], all: &[Found<'_>]) -> Result {
         for disk in given.iter().filter(|given| given.as_disk().is_some()) {
             let is_later = |other: &&Found<'_>| {
@@ -114,8 +121,9 @@ impl Found<'_> {
         Ok(())
     }
 
-    /// Refuses a disk or bucket of another cluster. Restores give one cluster several ids. So a disk belongs to it if the backup lists it,
-    /// or if it shares an id with one that belongs to it.
+    /// Fails if a disk or bucket belongs to a different cluster than this backup. Each restore gives a
+    /// cluster a new id, so a disk counts as part of the cluster if the backup lists it, or if it shares a
+    /// cluster id with a disk that is part of the cluster.
     pub fn check_one_cluster(&self, given: &[Given], contents: &Contents) -> Result {
         let is_listed =
             |one: &Given| one.id == self.place.id || contents.disks.iter().any(|disk| disk.id == one.id);

@@ -1,4 +1,4 @@
-//! The disks and buckets that a restore was given.
+//! Opens the disks and buckets that were given to a restore.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -21,18 +21,19 @@ use super::data::{Data, check_owner};
 use super::plan::{GivenDisk, Note};
 use crate::error::{Error, Result, about, blocking};
 
-/// A dying disk may hang for ever. One that is silent for this long is passed over.
+/// Timeout for disk operations. A failing disk may hang forever, so a disk that is unresponsive for this long
+/// is skipped.
 const ANSWER_MAX: Duration = Duration::from_secs(60);
 const SILENT: &str = "the disk does not answer";
 
-/// A disk or a bucket. A disk is locked, unless the restore is read-only.
+/// A disk or bucket that was given to a restore. A disk is locked unless the restore is read-only.
 #[derive(Debug)]
 pub(super) struct Given {
-    /// Its path or address, for people.
+    /// The disk's path or the bucket's address, for use in messages.
     pub name: String,
     pub id: BlockServiceId,
     pub formatted_by: ClusterId,
-    /// Before this restore.
+    /// The cluster that owned the disk or bucket before this restore.
     pub owner: Owner,
     medium: Medium,
 }
@@ -49,7 +50,8 @@ struct Opening {
     checks_owner: bool,
 }
 
-/// Opens all of them. A folder that is no disk, or whose disk is dead, gets a note.
+/// Opens all disks and buckets that were given to the restore. Skips, with a note, each folder that is not a
+/// disk or whose disk is dead.
 pub(super) async fn open(asked: &Restore, data: &Data, notes: &mut Vec<Note>) -> Result<Vec<Given>> {
     let opening = Opening { is_read_only: asked.is_read_only, checks_owner: !data.awaits_setup() };
     let mut seen = BTreeSet::new();
@@ -93,7 +95,7 @@ impl Given {
     fn disk(path: &Path, Opening { is_read_only, checks_owner }: Opening) -> Result<Given> {
         let path = std::path::absolute(path).map_err(about(path))?;
         let name = path.display().to_string();
-        // A disk that this user may not enter is not dead.
+        // Report missing permissions as an error, instead of skipping the disk as dead.
         if let Err(error) = path.read_dir()
             && error.kind() == std::io::ErrorKind::PermissionDenied
         {
@@ -112,7 +114,8 @@ impl Given {
             if checks_owner {
                 check_owner(&path.join("identity"))?;
             }
-            // Its takeover would fail only after those of the others.
+            // Reject an unwritable disk now. Otherwise its takeover would fail only after the other disks had
+            // been taken over.
             if matches!(rustix::fs::access(&path, Access::WRITE_OK), Err(Errno::ROFS | Errno::ACCESS)) {
                 return Err(Error::ReadOnly(path));
             }
@@ -134,7 +137,7 @@ impl Given {
         Ok(Given { name, id, formatted_by, owner, medium: Medium::Bucket(Box::new(bucket)) })
     }
 
-    /// `None` for a bucket.
+    /// Returns the disk's details, or `None` if this is a bucket.
     pub fn as_disk(&self) -> Option<&GivenDisk> {
         match &self.medium {
             Medium::Disk(_, disk) => Some(disk),
@@ -142,8 +145,9 @@ impl Given {
         }
     }
 
-    /// Whether a restore goes on with other backups after this error of one here. A bucket that does not answer will do so again, and its
-    /// newest backup must not be lost over that.
+    /// Returns whether the restore should try other backups after a backup on this disk or bucket failed with
+    /// `error`. An unresponsive bucket is not skipped: the outage is temporary, and must not cause its newest
+    /// backup to be lost.
     pub fn is_passed_over_after(&self, error: &Error) -> bool {
         matches!((error, &self.medium), (Error::Damaged(_), _) | (Error::Unread(_), Medium::Disk(..)))
     }
@@ -160,7 +164,7 @@ impl Given {
     }
 }
 
-/// Reads a disk in a thread, because its calls block, and a dying one may hang.
+/// Runs `read` on a separate thread with a timeout, because disk calls block and a failing disk may hang.
 async fn on_disk<T: Send + 'static>(
     disk: &Arc<OfflineDisk>,
     read: impl FnOnce(&OfflineDisk) -> Option<Result<T, PlaceError>> + Send + 'static,

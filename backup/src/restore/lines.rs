@@ -1,4 +1,5 @@
-//! Makes people choose where backups of several lines compete (BK-8).
+//! Requires the user to choose if the backups belong to several competing lines, that is, to histories that
+//! have diverged (BK-8).
 
 use std::fmt;
 
@@ -9,15 +10,15 @@ use eggs_proto::text::utc_minute;
 use super::found::Found;
 use crate::error::{Error, Result};
 
-/// The newest backup of one line.
+/// Describes one line (a history of backups) by its newest backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Line {
-    /// From 1.
+    /// The number by which the user selects this line, starting at 1.
     pub number: usize,
     pub place: String,
     pub cut: Time,
-    /// For people: how its cluster came about.
+    /// Human-readable description of how the cluster that wrote this line was created.
     pub origin: String,
 }
 
@@ -58,7 +59,8 @@ impl fmt::Display for Line {
     }
 }
 
-/// The backups of the line with this number, or of the only one. Both lists have the best first.
+/// Returns the backups of the line with the given `number`, or of the only line if there is just one. Both
+/// `left` and the result are sorted best first.
 pub(super) fn choose<'a>(mut left: Vec<&'a Found<'a>>, number: Option<usize>) -> Result<Vec<&'a Found<'a>>> {
     let mut lines: Vec<Vec<&Found<'_>>> = Vec::new();
     while let Some(&best) = left.first() {

@@ -1,4 +1,5 @@
-//! Asks the hosts that the backups name whether the old cluster still runs. Anything else may answer at their addresses by now.
+//! Checks whether the old cluster is still running, by contacting the hosts that the backups list. Unrelated
+//! services may be listening at those addresses by now.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -14,13 +15,14 @@ use tokio::time::timeout;
 use crate::error::{Error, Result};
 
 const GREETINGS_IN_FLIGHT: usize = 64;
-/// A greeting ends within a second, which is not enough for a busy host. So one that takes connections gets this many.
+/// Maximum number of greetings sent to a host that accepts connections. A single greeting times out within a
+/// second, which is too short for a busy host.
 const GREETINGS_MAX: usize = 10;
 const CONNECT_MAX: Duration = Duration::from_secs(3);
-/// A greeting that has failed after this time was not refused.
+/// A greeting that fails after at least this long is considered to have timed out, not to have been rejected.
 const SILENT: Duration = Duration::from_millis(900);
 
-/// The clusters that a restore would replace, and where their hosts were.
+/// The ids of the clusters that a restore would replace, and the addresses of their hosts.
 #[derive(Debug)]
 pub(super) struct OldHosts {
     pub clusters: BTreeSet<ClusterId>,
@@ -30,7 +32,7 @@ pub(super) struct OldHosts {
 }
 
 impl OldHosts {
-    /// Refuses if one of them answers, or a cluster that may be one of them.
+    /// Fails if one of the old clusters responds, or if a cluster responds that could be one of them.
     pub async fn check_gone(&self) -> Result {
         let checks = stream::iter(&self.addresses).map(|address| self.check(address));
         checks.buffered(GREETINGS_IN_FLIGHT).try_collect().await
@@ -38,10 +40,11 @@ impl OldHosts {
 
     async fn check(&self, address: &str) -> Result {
         let mut answer = cluster_at(address, None).await;
-        // A closed cluster on another machine says its id only to those who have its secret.
+        // A closed cluster on another machine reveals its id only to clients that have its secret.
         if matches!(&answer, Err(RegistryCallError::Unreachable { reason, .. }) if reason == MUST_ENCRYPT) {
             answer = cluster_at(address, self.secret.as_ref()).await;
-            // No backup tells whether the secret is the right one.
+            // Backups do not show whether the secret is correct, so a cluster that rejects it could still be
+            // the old cluster.
             if answer.is_err() && self.is_closed {
                 return Err(Error::MayAnswer { address: address.to_owned() });
             }

@@ -1,4 +1,4 @@
-//! What a restore has found, and what it will do.
+//! The plan of a restore: the backup that was chosen, and the changes that committing the restore will make.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -14,30 +14,33 @@ use super::unreadable::Unreadable;
 pub struct Plan {
     /// The data directory, as an absolute path.
     pub data: PathBuf,
-    /// The disk or bucket that has the backup.
+    /// Name of the disk or bucket that stores the chosen backup.
     pub place: String,
-    /// The instant that comes back.
+    /// The instant whose state is restored.
     pub cut: Time,
-    /// It takes over nothing.
+    /// Whether the restore is read-only, and so takes over no disks or buckets.
     pub is_read_only: bool,
-    /// If not, the old cluster may have erased blocks of files that were deleted or moved after the cut.
+    /// Whether the old cluster guaranteed to keep the blocks that the backup references. If false, it may
+    /// have erased blocks of files that were deleted or moved after the cut.
     pub is_promised: bool,
-    /// Set if the place is a bucket that has all contents as of an instant.
+    /// If the backup is in a bucket, the instant as of which the bucket has the contents of all files, if
+    /// there is such an instant.
     pub complete_at: Option<Time>,
-    /// Of the old cluster.
+    /// Summary of the old cluster, read from the backup's registry.
     pub contents: Contents,
-    /// The id of the new cluster, and its count of restores.
+    /// The id of the new cluster. `restores` is its restore count.
     pub cluster: ClusterId,
     pub restores: u32,
-    /// The disks and buckets that it takes over.
+    /// The disks that the restore takes over. `buckets` lists the buckets that it takes over.
     pub disks: Vec<GivenDisk>,
     pub buckets: Vec<String>,
-    /// The disks and buckets of the old cluster that were not given, without those that it had given up.
+    /// The old cluster's disks and buckets that were not given to the restore, excluding any that the cluster
+    /// had already written off.
     pub missing: Vec<Disk>,
     pub unreadable: Unreadable,
-    /// The file with the old secret. `None`: the cluster gets a new one.
+    /// The file that contains the old cluster's secret. If `None`, the new cluster gets a new secret.
     pub secret: Option<PathBuf>,
-    /// What is left of the old stores. Each is moved into a folder beside it, which has the name `aside`.
+    /// The remaining stores of the old cluster. Each is moved into a sibling folder whose name is in `aside`.
     pub old_stores: Vec<PathBuf>,
     pub aside: String,
     pub notes: Vec<Note>,
@@ -46,30 +49,32 @@ pub struct Plan {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct GivenDisk {
-    /// Absolute.
+    /// Absolute path of the disk's folder.
     pub path: PathBuf,
     pub id: BlockServiceId,
     pub storage_class: u8,
 }
 
-/// What does not stop a restore, but people should know. Its text is one line.
+/// A warning for the user that does not stop the restore. Each note displays as one line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Note {
-    /// A folder that was given is empty, or its disk is dead.
+    /// A given folder was skipped because it is empty or its disk is dead.
     PassedOver { name: String, why: String },
-    /// A backup, whose cut is not known if its manifest cannot be read.
+    /// A backup cannot be used. `cut` is `None` if its manifest cannot be read.
     Unusable { place: String, cut: Option<Time>, why: String },
-    /// A disk in the data directory.
+    /// The data directory contains a disk that was not given to the restore.
     NotGiven(PathBuf),
-    /// A disk or bucket belongs to a restore after that of the backup, of which no backup is used.
+    /// A disk or bucket was taken over by a restore that happened after the chosen backup. No backup of the
+    /// cluster from that restore is used.
     TakenOver(String),
-    /// The data directory has this secret, and another one was named.
+    /// The data directory contains a secret at this path, but the user specified a different secret.
     OtherSecret(PathBuf),
 }
 
 impl Note {
-    /// The first of these notes, and how many follow, in one line.
+    /// Returns one line with the first note and the number of remaining notes, or `None` if there are no
+    /// notes.
     pub(super) fn summary(notes: &[Note]) -> Option<String> {
         let (first, others) = notes.split_first()?;
         Some(match others.len() {

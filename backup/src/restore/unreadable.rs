@@ -1,7 +1,8 @@
-//! Counts the living files that cannot be read with the disks and buckets that a restore was given.
+//! Counts the live files that cannot be read from the disks and buckets given to a restore.
 //!
-//! The name of a file, and the files whose contents it shares, may be on other shards. So each shard writes what it knows to files, and
-//! these are put together at the end. Only the ids of unreadable files are in memory.
+//! A file's directory entry, and the files whose contents it shares, may be on other shards. The relevant
+//! data of each shard is therefore written to temporary files, which are joined at the end. Only the ids of
+//! unreadable files are kept in memory.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -14,25 +15,26 @@ use eggs_shard::inventory;
 use crate::error::Result;
 use crate::folder::{RecordReader, RecordWriter, WorkFolder};
 
-/// Unreadable files whose ids are kept, in about 100 MiB.
+/// Maximum number of ids of unreadable files to keep in memory. They take about 100 MiB.
 const FILES_MAX: usize = 4 << 20;
 
-/// The living files with bytes that are on none of the given disks and buckets.
+/// The number of live files with contents that are on none of the given disks and buckets.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Unreadable {
     pub files: u64,
-    /// There were too many to count them all.
+    /// Whether `files` is only a lower bound, because there were too many unreadable files to count.
     pub may_be_more: bool,
 }
 
 #[derive(Debug)]
 pub(super) struct Census {
     pub folder: Arc<WorkFolder>,
-    /// The ids of the disks and buckets.
+    /// Ids of the disks and buckets that were given to the restore.
     pub given: BTreeSet<u64>,
 }
 
-/// What a shard writes. A record has the id of a file, and that of a lender among `Borrowers`.
+/// The lists of files that are written for each shard. Each record holds a file id. A record in `Borrowers`
+/// also holds the id of the lender (the file whose contents are shared).
 #[derive(Debug, Clone, Copy)]
 enum List {
     Lacking,
@@ -54,7 +56,8 @@ impl Census {
         [lacking, borrowers, living].into_iter().try_for_each(RecordWriter::finish)
     }
 
-    /// Call this after all shards were noted. A file counts if any span of one of its lenders is missing.
+    /// Counts the unreadable files. Call this after `note_shard` has run for every shard. A file also counts
+    /// as unreadable if any span of one of its lenders is missing.
     pub fn count(&self) -> Result<Unreadable> {
         let mut lacking = BTreeSet::new();
         let add = |lacking: &mut BTreeSet<u64>, file| lacking.len() < FILES_MAX && lacking.insert(file);
@@ -62,7 +65,8 @@ impl Census {
         if lacking.is_empty() {
             return Ok(Unreadable::default());
         }
-        // Each pass follows one more lender, and chains of lenders are short.
+        // Each pass follows the chains of lenders one step further. The chains are short, so few passes are
+        // needed.
         let mut has_grown = true;
         while std::mem::take(&mut has_grown) {
             self.read(List::Borrowers, |[file, lender]| {
@@ -70,7 +74,8 @@ impl Census {
             })?;
         }
         let mut unreadable = Unreadable { files: 0, may_be_more: lacking.len() == FILES_MAX };
-        // A file that is being moved has two names.
+        // Remove each id as it is counted, because a file that is being moved has two names and must count
+        // only once.
         self.read(List::Living, |[file]| unreadable.files += u64::from(lacking.remove(&file)))?;
         Ok(unreadable)
     }

@@ -1,25 +1,27 @@
-//! Finds the endpoint and the credentials for a provider: in the environment, and for S3 also in a profile.
+//! Finds the endpoint and credentials for a provider in the environment and, for S3, also in an AWS profile.
 //!
-//! The default profile counts unless the environment has both keys and an endpoint.
+//! The default profile is used unless the environment provides both keys and an endpoint.
 
 use crate::profile::{Profile, expand_home};
 use crate::settings::{Environment, unusable};
 use crate::{Provider, Result, Settings};
 
-/// It has no `Debug`, so that no log can show it.
+/// The endpoint and credentials for a provider. This type deliberately does not implement `Debug`, so that
+/// the credentials cannot be logged.
 pub(crate) struct Access {
-    /// The id of the access key, or the account of Azure.
+    /// The access key id, or the account name for Azure.
     pub id: Option<String>,
     pub key: Option<String>,
     pub token: Option<String>,
     pub url: Option<String>,
     pub region: Option<String>,
-    /// `None`: those of the system.
+    /// The trusted CA certificates. If `None`, the system's certificates are used.
     pub issuers: Option<Vec<reqwest::Certificate>>,
     pub uses_identity: bool,
 }
 
-/// The names of a provider's variables. Of several, the first one that is set counts.
+/// Names of a provider's environment variables. If a setting has several names, the first variable that is
+/// set is used.
 pub(crate) struct Variables {
     pub id: &'static str,
     pub key: &'static str,
@@ -100,13 +102,15 @@ impl Access {
         self.url.as_ref().is_some_and(|url| url.starts_with("http:"))
     }
 
-    /// Adds what the environment lacks, and returns the profile that it came from.
+    /// Fills in the settings that the environment lacks from the AWS configuration files, and returns the
+    /// profile that was used.
     fn add_aws_files(&mut self, needs_keys: bool, environment: Environment<'_>) -> Result<Profile> {
         let lacks_keys = needs_keys && self.id.is_none() && self.key.is_none();
         let profile = match environment("AWS_PROFILE").or_else(|| environment("AWS_DEFAULT_PROFILE")) {
             Some(name) => Profile::read(&name, environment)?,
             None if lacks_keys => Profile::read("default", environment)?,
-            // A daemon may not be allowed to read its home.
+            // Read only the default configuration, and tolerate errors: a daemon may not be allowed to read
+            // its home directory.
             None if needs_keys && self.url.is_none() => Profile::default_config(environment),
             None => Profile::default(),
         };
@@ -134,7 +138,7 @@ impl Access {
     }
 }
 
-/// Takes the name of a setting and its value. An error never quotes the value.
+/// A function that validates a setting, given its name and value. Its errors never quote the value.
 type Check = fn(&str, String) -> Result<String>;
 
 fn word(name: &str, value: String) -> Result<String> {

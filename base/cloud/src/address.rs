@@ -1,4 +1,4 @@
-//! Buckets as people type them.
+//! Parses and validates bucket addresses as users type them.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,7 +7,7 @@ use object_store::path::Path;
 
 use crate::{Error, ErrorKind, Result};
 
-/// The longest key of S3 and Google Cloud Storage.
+/// Maximum length of an object key in S3 and Google Cloud Storage.
 const KEY_BYTES_MAX: usize = 1024;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -21,17 +21,19 @@ pub enum Provider {
 const SCHEMES: [(&str, Provider); 3] =
     [("s3://", Provider::S3), ("az://", Provider::Azure), ("gs://", Provider::Google)];
 
-/// `s3://BUCKET/PREFIX`, `az://CONTAINER/PREFIX` or `gs://BUCKET/PREFIX`. The prefix is optional.
+/// The address of a bucket: `s3://BUCKET/PREFIX`, `az://CONTAINER/PREFIX` or `gs://BUCKET/PREFIX`. The prefix
+/// is optional.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Address {
     pub(crate) provider: Provider,
     pub(crate) bucket: String,
-    /// It is empty, or ends with a `/`.
+    /// The key prefix, which is either empty or ends with a `/`.
     prefix: String,
 }
 
 impl Address {
-    /// Whether a text is meant as an address, valid or not: also `S3://b`, `s3:b` and `s4://b`.
+    /// Returns whether `text` looks like it was intended as a bucket address, even an invalid one such as
+    /// `S3://b`, `s3:b` or `s4://b`.
     pub fn is_meant(text: &[u8]) -> bool {
         let (word, rest) = text.split_at(text.iter().take_while(|byte| byte.is_ascii_alphanumeric()).count());
         let is_ours = SCHEMES
@@ -44,29 +46,31 @@ impl Address {
         self.provider
     }
 
-    /// The last name of the prefix, or else that of the bucket.
+    /// Returns the last component of the prefix, or the bucket's name if there is no prefix.
     pub fn name(&self) -> &str {
         self.prefix.rsplit('/').find(|name| !name.is_empty()).unwrap_or(&self.bucket)
     }
 
-    /// False for a whole bucket.
+    /// Returns whether the address has a prefix, as opposed to referring to a whole bucket.
     pub fn has_prefix(&self) -> bool {
         !self.prefix.is_empty()
     }
 
-    /// Whether an object can have this path below the prefix.
+    /// Returns whether `path`, relative to the prefix, is a valid path for an object.
     pub fn is_valid_path(&self, path: &str) -> bool {
         // Azure turns a backslash into a slash.
         self.is_valid_key(&self.key(path)) && !(self.provider == Provider::Azure && path.contains('\\'))
     }
 
-    /// Whether a new object would be listed under this path. Azure may drop a dot at the end of a name.
+    /// Returns whether a new object stored at `path` would be listed under exactly that path. Azure may drop
+    /// a trailing dot from a name.
     #[doc(hidden)]
     pub fn keeps_path(&self, path: &str) -> bool {
         self.is_valid_path(path) && !(self.provider == Provider::Azure && path.ends_with('.'))
     }
 
-    /// Whether there is a key for the marker of `directory`, which is empty or ends with a `/`. The top of a bucket has none.
+    /// Returns whether the marker object for `directory` would have a valid key. `directory` must be empty or
+    /// end with a `/`. The root of a bucket cannot have a marker.
     #[doc(hidden)]
     pub fn can_have_marker(&self, directory: &str) -> bool {
         self.path(directory).is_ok() && self.key(directory).len() <= KEY_BYTES_MAX
@@ -83,12 +87,13 @@ impl Address {
             && !key.split('/').any(|name| matches!(name, "" | "." | ".."))
     }
 
-    /// The key of a path below the prefix.
+    /// Returns the object key for `path`, which is relative to the prefix.
     pub(crate) fn key(&self, path: &str) -> String {
         format!("{}{path}", self.prefix)
     }
 
-    /// A path that ends with a `/` is that of a directory's marker.
+    /// Validates `path` and converts it to an `object_store` path. A path that ends with a `/` refers to a
+    /// directory's marker object.
     pub(crate) fn path(&self, path: &str) -> Result<Path> {
         let key = self.key(path);
         if self.is_valid_key(key.strip_suffix('/').unwrap_or(&key)) {
@@ -127,7 +132,7 @@ impl FromStr for Address {
     }
 }
 
-/// Without a `/` at its end.
+/// Formats the address without a trailing `/`.
 impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let scheme =

@@ -1,4 +1,4 @@
-//! The requests to one bucket. Each is repeated until it succeeds, is refused, or its time is over.
+//! Requests to one bucket. Each request is retried until it succeeds, is rejected, or times out.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,19 +19,21 @@ use crate::settings::{FIRST_PAUSE, PAUSE_MAX, Store};
 use crate::window::Window;
 use crate::{Address, Error, ErrorKind, Result, Settings};
 
-/// What users store with an object. The names are lower-case identifiers.
+/// User-defined metadata of an object. The names are lower-case identifiers.
 pub type Metadata = BTreeMap<String, String>;
 
-/// The objects below one address. Their paths are counted from there. Clones share their connections.
+/// A client for the objects below one address. Object paths are relative to that address. Clones share their
+/// connections.
 #[derive(Clone)]
 pub struct Bucket {
     pub(crate) store: Arc<dyn Store>,
     pub(crate) address: Arc<Address>,
     timeout: Duration,
-    /// A request ends soon after `timeout`, even if its bytes still flow.
+    /// Whether a request is aborted soon after `timeout`, even if it is still transferring data.
     has_deadline: bool,
     window: Option<Arc<Window>>,
-    /// The server was seen to refuse a conditional put. Some ignore the condition, and some fail on it.
+    /// Whether the server is known to enforce conditional puts, because it has rejected one. Some servers
+    /// ignore the condition, and others fail requests that have it.
     has_conditions: Arc<AtomicBool>,
 }
 
@@ -42,18 +44,19 @@ pub struct Object {
     pub etag: String,
     pub modified: SystemTime,
     pub metadata: Metadata,
-    /// Those that were stored with it, such as `content-type`.
+    /// The HTTP headers that were stored with the object, such as `content-type`.
     #[doc(hidden)]
     pub headers: BTreeMap<String, String>,
     #[doc(hidden)]
     pub has_tags: bool,
 }
 
-/// An object, and its bytes as they arrive.
+/// An object's attributes, and a stream of its contents.
 pub type Download = (Object, BoxStream<'static, Result<Bytes>>);
 
 impl Bucket {
-    /// Takes the credentials from the environment, or from a profile of `~/.aws`. Sends no request.
+    /// Creates a client with credentials from the environment or from a profile in `~/.aws`. Does not send
+    /// any request.
     pub fn open(address: Address, settings: &Settings) -> Result<Bucket> {
         let store = settings.store(&address, &|name| std::env::var(name).ok())?;
         Ok(Bucket {
@@ -70,21 +73,24 @@ impl Bucket {
         &self.address
     }
 
-    /// The same bucket for requests that are given up sooner.
+    /// Returns a client for the same bucket whose requests time out sooner.
     #[must_use]
     pub fn within(&self, timeout: Duration) -> Bucket {
         Bucket { timeout: timeout.min(self.timeout), has_deadline: true, ..self.clone() }
     }
 
-    /// The same bucket for a copy of many objects: uploads wait until the line has room for them.
+    /// Returns a client for the same bucket that paces its uploads, for copying many objects. Each upload
+    /// waits until the network link has capacity for it.
     #[doc(hidden)]
     #[must_use]
     pub fn paced(&self) -> Bucket {
-        // A full window then arrives in a quarter of the silence that ends an attempt.
+        // Size the window so that all uploads in it complete within a quarter of the idle timeout that aborts
+        // an attempt.
         Bucket { window: Some(Arc::new(Window::new(self.timeout / 8))), ..self.clone() }
     }
 
-    /// Runs an upload of `bytes` once the line has room for it.
+    /// Runs an upload of `bytes`. If uploads are paced, first waits until the network link has capacity for
+    /// it.
     pub(crate) async fn when_room<E>(
         &self,
         bytes: u64,
@@ -96,7 +102,8 @@ impl Bucket {
         }
     }
 
-    /// `None`: there is no such object. Some servers say that of a missing bucket, too.
+    /// Returns an object's attributes, or `None` if the object does not exist. With some servers, a missing
+    /// bucket also results in `None`.
     pub fn head<'a>(&'a self, path: &'a str) -> BoxFuture<'a, Result<Option<Object>>> {
         Box::pin(async move {
             match self.retrying(|| self.get(path, GetOptions { head: true, ..Default::default() })).await {
@@ -107,7 +114,8 @@ impl Bucket {
         })
     }
 
-    /// Begins to read a range, which must not be empty. A stream that breaks off is continued for a while.
+    /// Starts downloading `range`, which must not be empty. An interrupted stream is resumed automatically
+    /// for a limited time.
     pub fn download<'a>(&'a self, path: &'a str, range: Range<u64>) -> BoxFuture<'a, Result<Download>> {
         Box::pin(async move {
             let options = GetOptions { range: Some(range.into()), ..Default::default() };
@@ -116,7 +124,7 @@ impl Bucket {
         })
     }
 
-    /// Reads the first `length` bytes after `offset` into memory, or as many as there are.
+    /// Reads `length` bytes starting at `offset` into memory, or fewer if the object ends before that.
     pub fn read<'a>(
         &'a self,
         path: &'a str,
@@ -140,7 +148,8 @@ impl Bucket {
         })
     }
 
-    /// Reads at least the first byte of a range. A slow answer that breaks off has used up its time for retries, but is no failure.
+    /// Reads a prefix of `range` that is at least one byte long. If a slow response is interrupted, its time
+    /// for retries is already used up, so the bytes received so far are returned instead of an error.
     async fn read_some(&self, path: &str, range: Range<u64>) -> Result<(Object, Vec<Bytes>)> {
         let options = GetOptions { range: Some(range.into()), ..Default::default() };
         self.retrying(|| async {
@@ -158,7 +167,7 @@ impl Bucket {
         .await
     }
 
-    /// Stores a short object with one request. [`Bucket::upload`] is for any size.
+    /// Stores a small object with a single request. Use [`Bucket::upload`] for objects of any size.
     pub fn put<'a>(
         &'a self,
         path: &'a str,
@@ -168,10 +177,13 @@ impl Bucket {
         Box::pin(self.send(path, pieces, metadata, PutMode::Overwrite))
     }
 
-    /// As [`Bucket::put`], but it replaces nothing. It asks for the object first, unless [`Bucket::try_conditions`] has succeeded.
+    /// Stores an object like [`Bucket::put`], but does not replace an existing object. First checks with a
+    /// separate request whether the object exists, unless [`Bucket::try_conditions`] has detected support for
+    /// conditional puts.
     ///
     /// # Errors
-    /// `Exists`, also if this call has stored the object and the answer was lost.
+    /// Returns `Exists` if the object exists. That can also happen if this call stored the object and the
+    /// response was lost.
     pub fn put_new<'a>(
         &'a self,
         path: &'a str,
@@ -187,7 +199,8 @@ impl Bucket {
         })
     }
 
-    /// Finds out whether the server has conditional puts, by storing an existing object again with the same contents.
+    /// Detects whether the server supports conditional puts, by storing an existing object again with the
+    /// same contents.
     pub fn try_conditions<'a>(&'a self, path: &'a str, contents: Bytes) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             let sent = self.send(path, vec![contents], &Metadata::new(), PutMode::Create).await;
@@ -218,12 +231,13 @@ impl Bucket {
         self.when_room(payload.content_length() as u64, Box::pin(upload)).await
     }
 
-    /// An object that is not there counts as deleted.
+    /// Deletes an object. Succeeds if the object does not exist.
     pub fn delete<'a>(&'a self, path: &'a str) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let path = self.address.path(path)?;
             let deleted = if raw::is_in_hex(&path) {
-                // For Azure, the library would put the path into the body of a batch.
+                // Send the request directly, because for Azure `object_store` would put the path into the
+                // body of a batch request.
                 let amend = Amend { method: Some(http::Method::DELETE), ..Default::default() };
                 self.send_amended(&path, amend).await.map(drop)
             } else {
@@ -240,7 +254,8 @@ impl Bucket {
         Ok(self.store.get_opts(&self.address.path(path)?, options).await?)
     }
 
-    /// The library repeats most failures itself, but not an answer that breaks off.
+    /// Runs `request`, and retries it with backoff while the server is unavailable. `object_store` retries
+    /// most failures itself, but not an interrupted response.
     pub(crate) async fn retrying<T, F: Future<Output = Result<T>>>(
         &self,
         request: impl Fn() -> F,
@@ -249,7 +264,8 @@ impl Bucket {
         let mut pause = FIRST_PAUSE;
         loop {
             let outcome = if self.has_deadline {
-                // The library needs a moment to say why it gives up.
+                // Allow extra time, so that `object_store` can return its own error with the reason for the
+                // failure.
                 timeout_at(deadline + PAUSE_MAX + self.timeout / 2, request()).await
             } else {
                 Ok(request().await)
@@ -268,7 +284,7 @@ impl Bucket {
     }
 }
 
-/// Without the credentials.
+/// Shows only the address, and never the credentials.
 impl fmt::Debug for Bucket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Bucket({})", self.address)
@@ -292,7 +308,7 @@ pub(crate) fn object(found: &GetResult) -> Object {
     }
 }
 
-/// Azure quotes it in headers, but not in listings.
+/// Strips the quotes from an ETag. Azure quotes ETags in headers, but not in listings.
 pub(crate) fn etag(given: Option<&str>) -> String {
     given.unwrap_or_default().trim_matches('"').to_owned()
 }

@@ -1,7 +1,7 @@
-//! What an object has beside its bytes: headers, metadata, tags and a checksum.
+//! The attributes that an object has in addition to its contents: headers, metadata, tags and a checksum.
 //!
-//! `object_store` knows only some of them, and refuses an answer whose headers are not ASCII. So the transport takes them out of each
-//! answer before the library reads it.
+//! `object_store` supports only some of them, and rejects a response whose headers are not ASCII. The
+//! transport therefore removes these headers from each response before `object_store` reads it.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ use crate::bucket::object;
 use crate::raw::Amend;
 use crate::{Bucket, ErrorKind, Metadata, Object, Provider, Result};
 
-/// The headers that the library can send.
+/// The object headers that `object_store` can send.
 const HEADERS: [(&str, Attribute); 5] = [
     ("cache-control", Attribute::CacheControl),
     ("content-disposition", Attribute::ContentDisposition),
@@ -29,21 +29,23 @@ const HEADERS: [(&str, Attribute); 5] = [
 const TAG_HEADERS: [&str; 2] = ["x-amz-tagging", "x-ms-tags"];
 const METADATA_PREFIXES: [&str; 2] = ["x-amz-meta-", "x-ms-meta-"];
 
-/// What is stored with a new object. Names of headers are in lower case.
+/// The headers, metadata and tags to store with a new object. Header names are in lower case.
 #[doc(hidden)]
 #[derive(Debug, Clone, Default)]
 pub struct Description {
     pub headers: BTreeMap<String, String>,
     pub metadata: Metadata,
-    /// A server that refuses them gets the object without them. The same holds for headers that are not ASCII.
+    /// The object's tags. If the server rejects them, the object is stored without them. The same applies to
+    /// headers that are not ASCII.
     pub tags: BTreeMap<String, String>,
 }
 
-/// An extension of a request, for the header that the library cannot send.
+/// A request extension that carries the `Expires` header, which `object_store` cannot send.
 #[derive(Clone)]
 struct Expires(HeaderValue);
 
-/// An extension of an answer, with what [`set_aside`] has found.
+/// A response extension that holds the object attributes which [`extract_description`] extracted from the
+/// headers.
 #[derive(Clone, Default)]
 pub(crate) struct Described {
     pub headers: BTreeMap<String, String>,
@@ -52,7 +54,8 @@ pub(crate) struct Described {
 }
 
 impl Description {
-    /// Whether an object can have that much metadata. Some servers count the prefixes of the names.
+    /// Returns whether the metadata is within the provider's size limit. The header prefix of each name is
+    /// included, because some servers count it.
     pub fn fits(&self, provider: Provider) -> bool {
         let bytes =
             |(name, value): (&String, &String)| METADATA_PREFIXES[0].len() + name.len() + encode(value).len();
@@ -82,14 +85,15 @@ impl Description {
     }
 }
 
-/// The signature need not cover this header.
+/// Adds the `Expires` header from the request's extension, if there is one. The request's signature does not
+/// need to cover this header.
 pub(crate) fn add_expires(request: &mut HttpRequest) {
     if let Some(Expires(value)) = request.extensions_mut().remove() {
         request.headers_mut().insert(EXPIRES, value);
     }
 }
 
-/// The headers of a request that some servers refuse: tags, and values that are not ASCII.
+/// Returns the request's headers that some servers reject: tags, and headers whose values are not ASCII.
 pub(crate) fn optional_headers(request: &HttpRequest) -> Vec<http::HeaderName> {
     let optional = request
         .headers()
@@ -98,7 +102,7 @@ pub(crate) fn optional_headers(request: &HttpRequest) -> Vec<http::HeaderName> {
     optional.map(|(name, _)| name.clone()).collect()
 }
 
-/// Moves the headers that describe an object into a [`Described`].
+/// Moves the headers that describe an object into a [`ObjectDescription`].
 pub(crate) fn set_aside(response: &mut HttpResponse) {
     let mut described = Described::default();
     for header in response.headers().keys().cloned().collect::<Vec<_>>() {
@@ -120,13 +124,14 @@ pub(crate) fn set_aside(response: &mut HttpResponse) {
     response.extensions_mut().insert(described);
 }
 
-/// A header that is not UTF-8 is Latin-1.
+/// Decodes a header value as UTF-8, or as Latin-1 if it is not valid UTF-8.
 fn text(value: &HeaderValue) -> String {
     let bytes = value.as_bytes();
     std::str::from_utf8(bytes).map_or_else(|_| bytes.iter().copied().map(char::from).collect(), str::to_owned)
 }
 
-/// A value that a header would change becomes an encoded word of RFC 2047, as in S3.
+/// Encodes a metadata value for a header. A value that would not pass through a header unchanged becomes an
+/// RFC 2047 encoded word, as in S3.
 fn encode(value: &str) -> String {
     let is_word = |word: &str| !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_graphic());
     if value.is_empty() || value.split(' ').all(is_word) && !value.contains("=?") {
@@ -136,7 +141,7 @@ fn encode(value: &str) -> String {
     }
 }
 
-/// `None`: the value does not consist of encoded words.
+/// Decodes a value that consists of RFC 2047 encoded words. Returns `None` for any other value.
 fn decode(value: &str) -> Option<String> {
     let mut bytes = Vec::new();
     for word in value.split(' ') {
@@ -174,7 +179,7 @@ impl Bucket {
         })
     }
 
-    /// As [`Bucket::head`], with the checksum among the headers.
+    /// Returns an object's attributes like [`Bucket::head`], but includes the checksum in the headers.
     #[doc(hidden)]
     pub fn describe<'a>(&'a self, path: &'a str) -> BoxFuture<'a, Result<Option<Object>>> {
         Box::pin(async move {
@@ -185,8 +190,9 @@ impl Bucket {
         })
     }
 
-    /// As [`Bucket::read`] from the start, with the checksum among the headers. The answer to a range lacks that, so an object whose
-    /// `listed_size` is above `length` needs a second request.
+    /// Reads the start of an object like [`Bucket::read`], but includes the checksum in the headers. The
+    /// response to a range request has no checksum, so an object whose `listed_size` exceeds `length` needs a
+    /// second request.
     #[doc(hidden)]
     pub fn read_start<'a>(
         &'a self,
@@ -210,7 +216,8 @@ impl Bucket {
         })
     }
 
-    /// `None`: the server has no checksums, or refuses. A plain request then finds out more.
+    /// Requests an object together with its checksum. Returns `None` if the server does not support checksums
+    /// or rejects the request. The caller then falls back to a plain request, which reveals any real error.
     async fn get_with_checksum(&self, path: &str, mut options: GetOptions) -> Result<Option<GetResult>> {
         if self.address.provider != Provider::S3 {
             return Ok(None);

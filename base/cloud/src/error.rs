@@ -1,6 +1,7 @@
-//! Why a request to a bucket has failed, in a few words.
+//! Errors of bucket requests, with short messages.
 //!
-//! Servers repeat access keys and signatures in their answers. So a message has only the status and the code of an answer.
+//! Servers echo access keys and signatures in their responses, so a message includes only the response's
+//! status and error code.
 
 use std::fmt;
 
@@ -16,13 +17,13 @@ pub enum ErrorKind {
     /// The object was replaced while it was read.
     Changed,
     InvalidKey,
-    /// The server refuses this request.
+    /// The server rejected this request.
     Refused,
-    /// No request will work until people change something: the credentials, the endpoint or the bucket.
+    /// No request can succeed until an operator fixes the credentials, the endpoint or the bucket.
     Unusable,
-    /// The server did not answer in time, or was busy all that time.
+    /// The server is unavailable: it did not respond before the timeout, or stayed busy until then.
     Away,
-    /// An object that must be new is there already.
+    /// The request was to create a new object, but the object already exists.
     Exists,
 }
 
@@ -46,7 +47,8 @@ impl Error {
         self.kind
     }
 
-    /// Whether requests for other keys may still work. A server can deny, or fail to read, a single object.
+    /// Returns whether requests for other keys may still work. A server can deny access to a single object,
+    /// or fail to read it.
     #[doc(hidden)]
     pub fn may_concern_one_key(&self) -> bool {
         self.may_concern_one_key
@@ -67,7 +69,7 @@ impl From<object_store::Error> for Error {
             return of_transport.clone();
         }
         let answer = causes(&error).find_map(|cause| cause.downcast_ref::<RetryError>());
-        // The library gives the status of a deletion in Azure, and a redirection, only as text.
+        // `object_store` reports redirects, and the status of a deletion in Azure, only in the error's text.
         let text = error.to_string();
         let code = answer.and_then(|answer| word_after("<Code>", answer.body()?)).unwrap_or_default();
         let status = match error {
@@ -115,7 +117,8 @@ impl From<object_store::Error> for Error {
     }
 }
 
-/// The codes of the status 403 that every key would get.
+/// Error codes that come with status 403 and apply to all keys, because the request could not be
+/// authenticated.
 const WRONG_CREDENTIALS: [&str; 6] = [
     "InvalidAccessKeyId",
     "SignatureDoesNotMatch",
@@ -125,7 +128,7 @@ const WRONG_CREDENTIALS: [&str; 6] = [
     "AuthenticationFailed",
 ];
 
-/// Whether the same request may get a better status later.
+/// Returns whether `status` is a temporary failure, so that a retry of the request may succeed.
 pub(crate) fn is_busy(status: u16) -> bool {
     matches!(status, 408 | 429 | 500 | 502..)
 }

@@ -1,4 +1,5 @@
-//! What a bucket of S3 has beside its present objects, so that a copy can say what stays behind.
+//! Detects what an S3 bucket has besides its current objects, so that a copy of the bucket can report what it
+//! leaves behind.
 
 use std::time::Duration;
 
@@ -6,10 +7,11 @@ use futures_util::future::{BoxFuture, join_all};
 
 use crate::{Bucket, Provider};
 
-/// A copy does not depend on the answers.
+/// Timeout for each query. It is short because copying a bucket does not depend on the results.
 const ASKED_FOR: Duration = Duration::from_secs(5);
 
-/// A query, what its answer has if the bucket has the setting, and the setting's name for people.
+/// The bucket settings to check. Each entry has the query, a string that the response contains if the setting
+/// is present, and the setting's human-readable name.
 const SETTINGS: [(&str, &str, &str); 8] = [
     ("versioning", "<Status>", VERSIONING),
     ("object-lock", "<ObjectLockEnabled>", "object locks"),
@@ -23,7 +25,8 @@ const SETTINGS: [(&str, &str, &str); 8] = [
 const VERSIONING: &str = "versioning";
 
 impl Bucket {
-    /// Names the old versions and settings that the bucket has, as far as the key may read them.
+    /// Returns human-readable names for the bucket's old versions and settings, as far as the credentials
+    /// allow reading them.
     pub fn extras(&self) -> BoxFuture<'_, Vec<&'static str>> {
         Box::pin(async move {
             if self.address.provider != Provider::S3 {

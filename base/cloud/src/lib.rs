@@ -1,9 +1,11 @@
-//! Buckets of S3, Azure and Google Cloud Storage. This is the only crate that sees `object_store` (ADR 0050).
+//! Access to buckets in S3, Azure and Google Cloud Storage. This is the only crate that uses `object_store`
+//! (ADR 0050).
 //!
-//! Reading order: [`Address`], [`Settings`] (credentials and patience), [`Bucket`] (requests and their retries), `upload`, `listing`,
-//! [`Error`]. Below the library are `transport` and `raw`.
+//! Reading order: [`Address`], [`Settings`] (credentials and timeouts), [`Bucket`] (requests and their
+//! retries), `upload`, `listing`, [`Error`]. The modules `transport` and `raw` are the layer below
+//! `object_store`.
 //!
-//! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
+//! Items added to this crate after 0.3.0 are internal, unless `client/api.txt` lists them.
 
 mod access;
 mod address;

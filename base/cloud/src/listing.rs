@@ -1,7 +1,7 @@
 //! Lists one directory of a bucket, page by page.
 //!
-//! A key may be any text, but `object_store` refuses a whole page for one key that is not a path, such as `a//b`. So [`with_any_keys`] writes
-//! the keys of a page in hexadecimal before the library reads it.
+//! A key may be any text, but `object_store` rejects a whole page if one key is not a valid path, such as
+//! `a//b`. Therefore [`with_any_keys`] hex-encodes the keys of a page before `object_store` parses it.
 
 use data_encoding::HEXLOWER;
 use futures_util::future::BoxFuture;
@@ -12,20 +12,21 @@ use object_store::path::Path;
 use crate::bucket::etag;
 use crate::{Bucket, Result};
 
-/// What S3 and Azure have before a key, and what stands before one in hexadecimal.
+/// The XML tags that precede a key in S3 and Azure listings. `MARK` is the prefix of a hex-encoded key.
 const TAGS: [&str; 3] = ["Key>", "Prefix>", "Name>"];
 const MARK: &str = "%hex%";
 
-/// Objects are in the order of their names, within a page and from one to the next: that of UTF-16 in Azure, else of UTF-8.
-/// Names are as the server has them, and may be empty.
+/// One page of a directory listing. Objects are sorted by name, within a page and across pages: in UTF-16
+/// order in Azure, and in UTF-8 order elsewhere. Names are exactly as the server stores them, and may be
+/// empty.
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct Page {
     pub objects: Vec<Listed>,
     pub directories: Vec<String>,
-    /// For [`Bucket::list`]. `None`: this is the last page.
+    /// The token to pass to [`Bucket::list`] for the next page, or `None` if this is the last page.
     pub next: Option<String>,
-    /// The server lists nothing below `a/` while it has an object `a`.
+    /// Whether the server lists nothing below `a/` while an object `a` exists.
     #[doc(hidden)]
     pub objects_hide_directories: bool,
 }
@@ -40,7 +41,8 @@ pub struct Listed {
 }
 
 impl Bucket {
-    /// `directory` is empty, or ends with a `/`. A listing may lag behind what was stored and deleted.
+    /// Lists one page of `directory`, which must be empty or end with a `/`. A listing may lag behind recent
+    /// writes and deletions.
     pub fn list<'a>(&'a self, directory: &'a str, page: Option<String>) -> BoxFuture<'a, Result<Page>> {
         Box::pin(async move {
             let prefix = self.address.key(directory);
@@ -88,11 +90,12 @@ fn with_keys_in_hex(xml: &str) -> String {
     xml.split('<').map(element).collect::<Vec<_>>().join("<")
 }
 
-/// An extension of an answer.
+/// Response extension that marks a response as coming from MinIO.
 #[derive(Clone)]
 struct OfMinio;
 
-/// A proxy may replace the server's name, but keeps the id of the host, which MinIO writes as 64 hexadecimal digits.
+/// Returns whether a response comes from MinIO. A proxy may replace the `server` header, but keeps the host
+/// id, which MinIO writes as 64 hexadecimal digits.
 fn is_of_minio(headers: &http::HeaderMap) -> bool {
     let header = |name: &str| headers.get(name).map_or(&[][..], http::HeaderValue::as_bytes);
     header("server").starts_with(b"MinIO")

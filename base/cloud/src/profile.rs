@@ -1,4 +1,5 @@
-//! Reads a profile of `~/.aws/config` and `~/.aws/credentials`. It runs no program and assumes no role.
+//! Reads a profile from `~/.aws/config` and `~/.aws/credentials`. Never runs a credential program or assumes
+//! a role.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -6,10 +7,11 @@ use std::io;
 use crate::Result;
 use crate::settings::{Environment, unusable};
 
-/// Settings with which a profile gets its keys from elsewhere.
+/// Settings that make a profile obtain its keys from another source.
 const INDIRECT: [&str; 4] = ["role_arn", "sso_session", "sso_start_url", "credential_process"];
 
-/// Names and values. One that is nested has both names, as in `s3.endpoint_url`.
+/// The settings of one section, by name. A nested setting's name includes its parent's name, as in
+/// `s3.endpoint_url`.
 type Section = BTreeMap<String, String>;
 
 #[derive(Default)]
@@ -19,14 +21,15 @@ pub(crate) struct Profile {
 }
 
 impl Profile {
-    /// A profile that neither file has is empty.
+    /// Reads the profile `name`. Returns an empty profile if neither file contains it.
     pub fn read(name: &str, environment: Environment<'_>) -> Result<Profile> {
         let config = read_file("AWS_CONFIG_FILE", "~/.aws/config", environment)?;
         let credentials = read_file("AWS_SHARED_CREDENTIALS_FILE", "~/.aws/credentials", environment)?;
         Ok(Profile::parse(name, &config, &credentials))
     }
 
-    /// The default profile without the file of credentials. It is empty if it cannot be read.
+    /// Reads the default profile from the config file only, ignoring the credentials file. Returns an empty
+    /// profile if the file cannot be read.
     pub fn default_config(environment: Environment<'_>) -> Profile {
         let config = read_file("AWS_CONFIG_FILE", "~/.aws/config", environment).unwrap_or_default();
         Profile::parse("default", &config, "")
@@ -52,7 +55,8 @@ impl Profile {
         &self.name
     }
 
-    /// Whether its name was probably mistyped.
+    /// Returns whether this is a non-default profile without any settings, which suggests that its name was
+    /// mistyped.
     pub fn is_missing(&self) -> bool {
         self.settings.is_empty() && !["", "default"].contains(&self.name())
     }
@@ -61,7 +65,8 @@ impl Profile {
         self.settings.get(setting).cloned()
     }
 
-    /// Keys beside a role only serve to assume it, so they would act as another user.
+    /// Fails if the profile obtains its credentials from another source. Keys in a profile with a role only
+    /// serve to assume that role, so using them directly would act as a different user.
     pub fn check_has_own_keys(&self) -> Result<()> {
         let has = |setting: &str| self.settings.contains_key(setting);
         match INDIRECT.into_iter().find(|setting| has(setting)) {
@@ -75,7 +80,7 @@ impl Profile {
     }
 }
 
-/// Expands a leading `~/`. `None`: there is no home directory.
+/// Expands a leading `~/`. Returns `None` if the path needs the home directory and `HOME` is not set.
 pub(crate) fn expand_home(path: &str, environment: Environment<'_>) -> Option<String> {
     match path.strip_prefix("~/") {
         Some(rest) => Some(format!("{}/{rest}", environment("HOME")?)),
@@ -98,7 +103,8 @@ fn read_file(variable: &str, default: &str, environment: Environment<'_>) -> Res
 fn section(text: &str, title: &str) -> Section {
     let mut found = Section::new();
     let mut is_inside = false;
-    // The setting without a value that deeper lines belong to, and its indentation.
+    // The name and indentation of the current parent setting: a setting without a value, to which the more
+    // deeply indented lines belong.
     let mut outer: Option<(String, usize)> = None;
     for line in text.lines() {
         let indentation = line.len() - line.trim_start().len();

@@ -1,6 +1,8 @@
-//! Requests that `object_store` cannot make: for keys that are not its paths, such as `dir/` and `Icon\r`, and with a query of ours.
+//! Requests that `object_store` cannot make: those for keys that it does not accept as paths, such as `dir/`
+//! and `Icon\r`, and those with a custom query.
 //!
-//! The library makes a request that it knows, with its retries and errors. The transport then amends that and signs it again.
+//! `object_store` builds a request that it supports, and provides retries and error handling. The transport
+//! then amends the request and signs it again.
 
 use std::sync::Weak;
 
@@ -16,10 +18,11 @@ use object_store::{CredentialProvider, GetOptions};
 
 use crate::{Bucket, Result};
 
-/// Begins a path that is a whole key in hexadecimal. No bucket has such a name, and URLs do not encode it.
+/// Prefix of a path that consists of a whole hex-encoded key. No bucket can have such a name, and the prefix
+/// needs no escaping in URLs.
 const MARK: &str = "~hex~";
 
-/// An extension of a request that says how to change it.
+/// Request extension that tells the transport how to modify the request.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Amend {
     pub method: Option<Method>,
@@ -33,7 +36,7 @@ impl Amend {
     }
 }
 
-/// The library's path for any key. The empty key stands for the bucket itself.
+/// Converts any key to an `object_store` path. The empty key stands for the bucket itself.
 pub(crate) fn path_of(key: &str) -> Path {
     let is_plain = |path: &Path| path.as_ref() == key && !key.is_empty() && !key.contains(MARK);
     let in_hex = || Path::parse(format!("{MARK}{}", HEXLOWER.encode(key.as_bytes())));
@@ -44,7 +47,7 @@ pub(crate) fn is_in_hex(path: &Path) -> bool {
     path.as_ref().starts_with(MARK)
 }
 
-/// Undoes [`path_of`] in the path of a URL. `None`: it has its key already.
+/// Reverses [`path_of`] in the path of a URL. Returns `None` if the path already contains the real key.
 fn with_real_key(url_path: &str) -> Option<String> {
     let (bucket, last) = url_path.rsplit_once('/')?;
     let key = HEXLOWER.decode(last.strip_prefix(MARK)?.as_bytes()).ok()?;
@@ -82,7 +85,7 @@ pub(crate) fn amend(request: &mut HttpRequest) -> http::Result<bool> {
     Ok(true)
 }
 
-/// Gives any answer the headers that the library requires of an object.
+/// Adds the headers that `object_store` requires of an object to an arbitrary response.
 pub(crate) async fn as_object(response: HttpResponse) -> Result<HttpResponse, HttpError> {
     let (mut head, body) = response.into_parts();
     let body = body.bytes().await?;
@@ -92,7 +95,8 @@ pub(crate) async fn as_object(response: HttpResponse) -> Result<HttpResponse, Ht
     Ok(HttpResponse::from_parts(head, body.into()))
 }
 
-/// It is weak because a provider that asks for its credentials has a transport itself.
+/// A reference to a credential provider. It is weak to avoid a cycle: a provider that fetches its credentials
+/// over HTTP owns a transport itself.
 type Credentials<T> = Weak<dyn CredentialProvider<Credential = T>>;
 
 #[derive(Debug)]
@@ -127,7 +131,8 @@ impl Signer {
 }
 
 impl Bucket {
-    /// Sends a GET with an encoded query, and returns the body of the answer. Without a path it goes to the bucket itself.
+    /// Sends a GET request with an already encoded query, and returns the response body. If `path` is `None`,
+    /// the request goes to the bucket itself.
     pub(crate) async fn ask(
         &self,
         path: Option<&str>,

@@ -1,7 +1,8 @@
-//! Where credentials come from, and how long a request may take.
+//! Settings for bucket access: the source of credentials, and the request timeout.
 //!
-//! Keys are read from the environment or a profile, never from arguments, which other users can see. Without keys, the machine's own identity is used
-//! only if people ask for it, because that sends requests to the cloud's metadata address.
+//! Keys are read from the environment or a profile, never from arguments, which other users can see. Without
+//! keys, the machine's own identity is used only if the user opts in, because that sends requests to the
+//! cloud's metadata address.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,18 +22,19 @@ pub(crate) const FIRST_PAUSE: Duration = Duration::from_millis(50);
 pub(crate) const PAUSE_MAX: Duration = Duration::from_secs(3);
 const GOOGLE_ENDPOINT: &str = "https://storage.googleapis.com";
 
-/// How buckets are reached.
+/// Settings for accessing cloud buckets.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 #[group(id = "cloud")]
 #[non_exhaustive]
 pub struct Settings {
-    /// How long a request to a bucket is repeated. An attempt ends when no bytes have moved for half of this time
+    /// How long to retry a request to a bucket. A single attempt is aborted when no bytes have been
+    /// transferred for half of this time
     #[arg(long = "cloud-timeout", id = "cloud_timeout", value_name = "TIME", default_value = "60s", value_parser = timeout)]
     pub timeout: Duration,
     /// Without keys in the environment, use the role or the managed identity of this machine
     #[arg(long = "cloud-identity", id = "cloud_identity")]
     pub identity: bool,
-    /// Sign no requests: for public buckets
+    /// Send unsigned requests, for public buckets
     #[arg(long = "cloud-anonymous", id = "cloud_anonymous", conflicts_with = "cloud_identity")]
     pub anonymous: bool,
 }
@@ -60,14 +62,14 @@ impl<T: ObjectStore + PaginatedListStore> Store for T {}
 pub(crate) type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 impl Settings {
-    /// The settings as flags, to start another process with them.
+    /// Returns the settings as command-line flags, to pass them to another process.
     pub fn to_flags(&self) -> Vec<String> {
         let flags = [(self.identity, "--cloud-identity"), (self.anonymous, "--cloud-anonymous")];
         let set = flags.into_iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag.to_owned());
         set.chain([format!("--cloud-timeout={}ms", self.timeout.as_millis())]).collect()
     }
 
-    /// Sends no request.
+    /// Builds the client for the bucket at `address`, without sending any request.
     pub(crate) fn store(&self, address: &Address, environment: Environment<'_>) -> Result<Arc<dyn Store>> {
         install_tls();
         let mut access = Access::find(address.provider, self, environment)?;
@@ -83,7 +85,7 @@ impl Settings {
             Provider::Azure => self.azure(address, access, &connector),
             Provider::S3 | Provider::Google => self.s3(address, access, &connector),
         };
-        // The library's message may quote a part of the key.
+        // Discard the `object_store` error, because its message may quote part of the key.
         built.map_err(|_| {
             unusable(format!(
                 "{} or {} is not valid, or this host has no certificates for TLS",
@@ -147,7 +149,7 @@ impl Settings {
             .with_region(&region)
             .with_bucket_name(&address.bucket)
             .with_skip_signature(self.anonymous)
-            // Google has no request that deletes many objects.
+            // Google Cloud Storage does not support bulk deletion.
             .with_disable_bulk_delete(true)
             .with_retry(self.retry())
             .with_http_connector(connector.clone())
@@ -160,7 +162,7 @@ impl Settings {
 }
 
 pub(crate) fn install_tls() {
-    // It fails if a provider is installed already.
+    // This fails only if a provider is already installed, which is fine.
     #[expect(deprecated, reason = "the other provider takes many times as long to build")]
     let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
 }
@@ -180,7 +182,7 @@ mod tests {
         Settings::default().store(&address.parse().unwrap(), &environment).err().unwrap().to_string()
     }
 
-    /// No client exists then, so nothing can ask a metadata address.
+    /// Without both keys no client is built, so no request can be sent to a metadata address.
     #[test]
     fn without_both_keys_there_is_no_client() {
         assert!(refusal("s3://b", &[]).contains("AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"));

@@ -1,4 +1,5 @@
-//! Carries the requests of `object_store`. An attempt may take any time while its bytes flow, and ends after a silence.
+//! The HTTP transport for `object_store`. An attempt has no time limit while bytes are being transferred, and
+//! is aborted when it has been idle for too long.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -26,20 +27,22 @@ use crate::raw::{self, Amend, Signer};
 use crate::settings::PAUSE_MAX;
 use crate::{Error, ErrorKind, description, listing};
 
-/// A body is handed to its connection in pieces of this size. Each one that is taken shows progress.
+/// Size of the chunks in which a request body is passed to the connection. Each chunk that the connection
+/// accepts counts as progress.
 const PIECE_BYTES: usize = 64 << 10;
-/// After this many refusals, no more optional headers are sent. A single one may be about the characters of a tag.
+/// Number of consecutive rejections after which optional headers are no longer sent. A single rejection may
+/// just be caused by the characters in one tag.
 const HEADER_REFUSALS_MAX: u32 = 4;
-/// Leaves time for a handshake behind the uploads on a full line.
+/// Connect timeout. It leaves time for a handshake that is queued behind uploads on a saturated link.
 const CONNECT_MAX: Duration = Duration::from_secs(15);
 
 #[derive(Debug, Clone)]
 pub(crate) struct Connector {
-    /// As [`Settings::timeout`](crate::Settings::timeout).
+    /// The value of [`Settings::timeout`](crate::Settings::timeout).
     pub timeout: Duration,
-    /// The only issuers that are trusted. `None`: those of the system.
+    /// The only certificate authorities to trust, or `None` to trust the system's.
     pub issuers: Option<Vec<reqwest::Certificate>>,
-    /// It is set once the library has chosen its credentials.
+    /// Signs amended requests. Set once `object_store` has chosen its credentials.
     pub signer: Arc<OnceLock<Signer>>,
 }
 
@@ -74,9 +77,9 @@ struct Transport {
     client: reqwest::Client,
     timeout: Duration,
     signer: Arc<OnceLock<Signer>>,
-    /// The server has taken a PUT only with its MD5.
+    /// Whether the server has accepted a PUT only after a `Content-MD5` header was added.
     needs_digests: AtomicBool,
-    /// Objects in a row that the server has taken only without their optional headers.
+    /// Number of consecutive objects that the server accepted only without their optional headers.
     header_refusals: AtomicU32,
 }
 
@@ -122,7 +125,8 @@ impl Transport {
         signer.sign_again(request).await.map_err(invalid)
     }
 
-    /// Repeats a refused request without its [optional headers](description::optional_headers).
+    /// Sends a request. If it is rejected, retries it without its [optional
+    /// headers](description::optional_headers).
     async fn exchange_with_optional(&self, request: &mut HttpRequest) -> Result<HttpResponse, HttpError> {
         let optional = description::optional_headers(request);
         if optional.is_empty() {
@@ -144,8 +148,9 @@ impl Transport {
         Ok(response)
     }
 
-    /// A bucket with a default retention refuses a PUT without a checksum, with the status 400. Every server knows MD5, but that is slow to
-    /// compute, so it is sent only after such a refusal.
+    /// Sends a request, with an MD5 checksum if the server requires one. A bucket with a default retention
+    /// rejects a PUT without a checksum with status 400. Every server supports MD5, but it is slow to
+    /// compute, so it is sent only after such a rejection.
     async fn exchange_with_digest(&self, request: &mut HttpRequest) -> Result<HttpResponse, HttpError> {
         let is_put = request.method() == Method::PUT;
         if !is_put || !self.needs_digests.load(Ordering::Relaxed) {
@@ -162,7 +167,8 @@ impl Transport {
         Ok(response)
     }
 
-    /// The library counts the time for retries from the first attempt, so a slow upload would get none. That is repeated here.
+    /// Sends a request, and retries it if it was a slow upload that failed temporarily. `object_store`
+    /// measures its retry timeout from the first attempt, so it would never retry a slow upload itself.
     async fn exchange(&self, request: &mut HttpRequest) -> Result<HttpResponse, HttpError> {
         let began = Instant::now();
         let last_sent = Arc::new(Mutex::new(began));
@@ -210,15 +216,18 @@ fn is_temporary_failure(outcome: &Result<HttpResponse, HttpError>) -> bool {
     }
 }
 
-/// Google unpacks an object that is stored with gzip, unless the request accepts gzip. The answer then has neither range nor length.
-/// Requests do not accept it from the start, because other servers would then compress what they have stored plain.
+/// Returns whether the server decompressed the object. Google decompresses an object that is stored with gzip
+/// unless the request accepts gzip, and the response then has neither range nor length. Requests do not
+/// accept gzip from the start, because other servers would then compress objects that they store
+/// uncompressed.
 fn is_unpacked(request: &HttpRequest, response: &HttpResponse) -> bool {
     let lacks_length = request.method() == Method::HEAD && !response.headers().contains_key(CONTENT_LENGTH);
     response.status() == StatusCode::OK && (lacks_length || request.headers().contains_key(RANGE))
 }
 
 fn watched(body: HttpRequestBody, last_sent: LastSent) -> reqwest::Body {
-    // Only the contents of objects come in another form, and the library states their length.
+    // Pass a contiguous body on unchanged. Only object contents come in another form, and `object_store` sets
+    // their length header.
     if let Some(short) = body.as_bytes() {
         return short.clone().into();
     }
@@ -237,7 +246,8 @@ fn until_silent(body: reqwest::Body, silence_max: Duration) -> HttpResponseBody 
     })))
 }
 
-/// The library repeats every request that fails with this kind.
+/// Builds an error for an unavailable server. `object_store` retries every request that fails with this
+/// `HttpErrorKind`.
 fn away(why: &str) -> HttpError {
     let error = Error::new(ErrorKind::Away, format!("no answer from the server: {why}"));
     HttpError::new(HttpErrorKind::Request, error)
@@ -267,7 +277,8 @@ fn broken(error: reqwest::Error) -> HttpError {
     invalid(Error::new(ErrorKind::Unusable, message))
 }
 
-/// An `io::Error` does not list the error that it wraps among its sources.
+/// Extracts the certificate error from `error`, if any. An `io::Error` is unwrapped explicitly, because it
+/// does not list the error that it wraps among its sources.
 fn certificate_error<'a>(
     error: &'a (dyn std::error::Error + 'static),
 ) -> Option<&'a rustls::CertificateError> {
@@ -286,10 +297,10 @@ mod tests {
     use super::*;
 
     const MIB: usize = 1 << 20;
-    /// Far more than the buffers of a connection hold.
+    /// Size of the test upload in MiB. It is far larger than a connection's buffers.
     const MIBS: usize = 48;
 
-    /// Reads a request, with a pause after each MiB, and sends an answer. The connection stays open.
+    /// Reads a request, pausing after each MiB, and sends `answer`. The connection stays open.
     async fn serve(listener: &TcpListener, pause: Duration, answer: &str) -> BufReader<TcpStream> {
         let mut stream = BufReader::new(listener.accept().await.unwrap().0);
         while stream.read_line(&mut String::new()).await.unwrap() > 2 {}

@@ -1,4 +1,4 @@
-//! Stores an object of any size in parts, several at a time. It appears whole or not at all.
+//! Uploads an object of any size in parts, several at a time. The object appears atomically.
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -7,13 +7,14 @@ use tokio::task::JoinSet;
 
 use crate::{Bucket, Description, Error, ErrorKind, Metadata, Object, Result};
 
-/// An object up to this size needs one request. Parts are longer only if there would be more than [`PARTS_MAX`].
+/// Size of a part. An object up to this size is uploaded in one request. Parts are larger only if there would
+/// otherwise be more than [`PARTS_MAX`].
 const PART_BYTES: u64 = 8 << 20;
 const PARTS_MAX: u64 = 10_000;
-/// Parts that are sent while another one is filled.
+/// Maximum number of parts that are being sent while the next part is filled.
 const PARTS_IN_FLIGHT: usize = 4;
 
-/// An object that is being stored. If this is dropped before [`Upload::finish`], the bucket is as it was.
+/// An upload in progress. If it is dropped before [`Upload::finish`], the bucket is left unchanged.
 #[derive(Debug)]
 pub struct Upload {
     bucket: Bucket,
@@ -27,12 +28,13 @@ pub struct Upload {
 }
 
 impl Bucket {
-    /// `metadata` must tell this object from others of the same path and size: it shows whether an unanswered upload has ended.
+    /// Starts an upload. `metadata` must distinguish this object from others with the same path and size,
+    /// because it is used to check whether an upload completed when the response was lost.
     pub fn upload(&self, path: &str, size: u64, metadata: Metadata) -> Result<Upload> {
         self.upload_described(path, size, Description { metadata, ..Description::default() })
     }
 
-    /// As [`Bucket::upload`], with headers and tags. It ends with [`Upload::finish`].
+    /// Like [`Bucket::upload`], but also sets headers and tags. Complete the upload with [`Upload::finish`].
     #[doc(hidden)]
     pub fn upload_described(&self, path: &str, size: u64, description: Description) -> Result<Upload> {
         self.address.path(path)?;
@@ -57,7 +59,7 @@ fn part_bytes(size: u64) -> u64 {
 }
 
 impl Upload {
-    /// The most bytes that the upload of an object holds.
+    /// Returns the maximum number of bytes that the upload of an object of this size keeps in memory.
     pub fn memory(size: u64) -> u64 {
         size.min(part_bytes(size) * (PARTS_IN_FLIGHT as u64 + 1))
     }
@@ -77,7 +79,7 @@ impl Upload {
         })
     }
 
-    /// Returns once the object is durable.
+    /// Completes the upload, and returns once the object is durable.
     pub fn finish(mut self) -> BoxFuture<'static, Result<()>> {
         Box::pin(async move {
             if self.multipart.is_none() {
@@ -91,10 +93,11 @@ impl Upload {
         })
     }
 
-    /// As [`Upload::finish`], but it replaces nothing. An object with the same size and metadata counts as this one.
+    /// Like [`Upload::finish`], but never replaces an existing object. Succeeds if the existing object has
+    /// the same size and metadata as this upload.
     ///
     /// # Errors
-    /// `Exists`: another object has the path.
+    /// Returns `Exists` if a different object already exists at the path.
     pub fn finish_new(mut self) -> BoxFuture<'static, Result<()>> {
         Box::pin(async move {
             match self.store_new().await {
@@ -118,7 +121,7 @@ impl Upload {
                 .await;
         }
         self.send_rest().await?;
-        // The library has no condition for the last request of such an upload.
+        // `object_store` cannot make the final request of a multipart upload conditional, so check first.
         self.bucket.check_free(&self.path).await?;
         self.complete().await
     }
@@ -131,7 +134,8 @@ impl Upload {
     async fn complete(&mut self) -> Result<()> {
         let Some(multipart) = &mut self.multipart else { return Ok(()) };
         if let Err(error) = multipart.complete().await {
-            // If the answer was lost, the repetition finds no such upload.
+            // If the response was lost, the retry fails because the upload has already completed. Check
+            // whether the object exists.
             let found = self.bucket.head(&self.path).await?;
             if !found.is_some_and(|found| self.is_same(&found)) {
                 return Err(error.into());
@@ -141,7 +145,8 @@ impl Upload {
         Ok(())
     }
 
-    /// A server may add metadata of its own.
+    /// Returns whether `found` has this upload's size and metadata. Extra metadata is ignored, because a
+    /// server may add its own.
     fn is_same(&self, found: &Object) -> bool {
         found.size == self.size
             && self.description.metadata.iter().all(|(name, value)| found.metadata.get(name) == Some(value))
@@ -182,7 +187,7 @@ impl Upload {
     }
 }
 
-/// A cloud charges for the parts of an upload until it is aborted.
+/// Aborts an unfinished multipart upload, because cloud providers charge for its parts until then.
 impl Drop for Upload {
     fn drop(&mut self) {
         if let (Some(mut multipart), Ok(runtime)) =

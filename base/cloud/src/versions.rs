@@ -1,4 +1,5 @@
-//! Finds out whether a bucket keeps deleted objects as old versions. It only reads: versions may be the operator's protection.
+//! Detects whether a bucket keeps deleted objects as old versions. This module never changes the bucket,
+//! because the operator may rely on the versions for protection.
 
 use futures_util::future::BoxFuture;
 use object_store::ObjectStoreExt as _;
@@ -7,13 +8,13 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 
 use crate::{Bucket, Error, ErrorKind, Provider, Result};
 
-/// What a bucket does with deleted objects.
+/// Whether a bucket keeps deleted objects as old versions.
 #[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OldVersions {
-    /// None were seen, or a lifecycle rule expires them.
+    /// No old versions were found, or a lifecycle rule expires them.
     Freed,
-    /// It has versioning, and its rules or its versions cannot be read.
+    /// The bucket has versioning, but its lifecycle rules or its versions cannot be read.
     PerhapsKept,
     Kept,
 }
@@ -109,7 +110,8 @@ impl Page {
         self.version.iter().chain(of_azure).any(|version| !version.is_latest)
     }
 
-    /// The end of the query for the next page. It is empty after the last one.
+    /// Returns the query parameters to append to request the next page, or an empty string if this is the
+    /// last page.
     fn continuation(&self) -> String {
         let markers = [
             ("key-marker", &self.next_key_marker),
@@ -125,10 +127,11 @@ impl Page {
 }
 
 impl Bucket {
-    /// Looks at the objects below `folder`. `sample` is any object that exists.
+    /// Checks whether the bucket keeps old versions of the objects below `folder`. `sample` is the path of
+    /// any existing object.
     ///
     /// # Errors
-    /// Only `Away`. A key that may not ask these questions is no error.
+    /// Fails only with `Away`. It is not an error if the credentials do not permit these queries.
     #[doc(hidden)]
     pub fn old_versions<'a>(
         &'a self,
@@ -159,7 +162,7 @@ impl Bucket {
         })
     }
 
-    /// `None`: the rules cannot be read.
+    /// Returns the bucket's lifecycle rules, or `None` if they cannot be read.
     async fn lifecycle(&self) -> Result<Option<Lifecycle>> {
         if self.address.provider != Provider::S3 {
             return Ok(None);
@@ -188,7 +191,7 @@ impl Bucket {
         }
     }
 
-    /// This needs no right but that to read the object.
+    /// Returns whether the object at `path` has a version id. Requires only permission to read the object.
     async fn has_version_id(&self, path: &str) -> Result<bool> {
         let found = self.retrying(|| async { Ok(self.store.head(&self.address.path(path)?).await?) }).await;
         Ok(unless_refused(found)?.is_some_and(|found| found.version.is_some_and(|id| id != "null")))

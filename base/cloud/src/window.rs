@@ -1,7 +1,7 @@
-//! Limits the bytes that are being uploaded to what the line carries in a few seconds.
+//! Limits the bytes of concurrent uploads to what the network link can carry in a few seconds.
 //!
-//! Many uploads that share a slow line each seem silent, to us and to the server, and none ends before the others.
-//! On a fast line the window doubles with each round of requests.
+//! When many uploads share a slow link, each appears stalled to both the client and the server, and none
+//! finishes before the others. On a fast link, the window doubles with each round of requests.
 
 use std::time::Duration;
 
@@ -9,23 +9,24 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// The window always has room for this rate, so that small objects do not wait for each other.
+/// Minimum upload rate that the window always allows, so that small objects do not wait for each other.
 const BYTES_PER_SECOND_MIN: f64 = 512.0 * 1024.0;
 
 #[derive(Debug)]
 pub(crate) struct Window {
     load: Mutex<Load>,
-    /// Keeps the uploads that wait in order. Only its holder waits for `ended`.
+    /// Keeps waiting uploads in FIFO order. Only the holder of this lock waits for `ended`.
     queue: tokio::sync::Mutex<()>,
     ended: Notify,
 }
 
 #[derive(Debug)]
 struct Load {
-    /// The time in which the bytes of a full window should arrive.
+    /// The time within which a full window of bytes should be uploaded.
     horizon: Duration,
     in_flight: u64,
-    /// The bytes that have arrived up to `counted_at`, which decay over `horizon`.
+    /// Number of bytes uploaded as of `counted_at`. The count decays exponentially, with `horizon` as its
+    /// time constant.
     arrived: f64,
     counted_at: Instant,
 }
@@ -39,7 +40,8 @@ impl Load {
         self.arrived * (-(now - self.counted_at).div_duration_f64(self.horizon)).exp()
     }
 
-    /// The last upload may exceed the window, so one of any size gets its turn.
+    /// Admits an upload of `bytes` if the window is not yet full. The last upload admitted may exceed the
+    /// window, so that an upload of any size eventually gets its turn.
     fn admit(&mut self, bytes: u64, now: Instant) -> bool {
         let window = BYTES_PER_SECOND_MIN * self.horizon.as_secs_f64() + self.arrived_recently(now);
         let has_room = (self.in_flight as f64) < window;
@@ -49,7 +51,8 @@ impl Load {
         has_room
     }
 
-    /// Of a long upload, only the share within the horizon counts.
+    /// Records a completed upload. If it took longer than `horizon`, only the share of its bytes within
+    /// `horizon` counts.
     fn count_arrived(&mut self, bytes: u64, began: Instant, now: Instant) {
         let share = self.horizon.div_duration_f64(now - began).min(1.0);
         self.arrived = self.arrived_recently(now) + bytes as f64 * share;
@@ -63,7 +66,7 @@ impl Window {
         Window { load: load.into(), queue: ().into(), ended: Notify::new() }
     }
 
-    /// Waits for room, and then runs `upload`.
+    /// Waits until the window has capacity, and then runs `upload`.
     pub async fn send<E>(&self, bytes: u64, upload: impl Future<Output = Result<(), E>>) -> Result<(), E> {
         let _room = self.room(bytes).await;
         let began = Instant::now();
@@ -97,7 +100,8 @@ impl Drop for Room<'_> {
 mod tests {
     use super::*;
 
-    /// The number of parts in each of eight rounds, of at most 32.
+    /// Simulates eight rounds of uploads, and returns the number of parts admitted in each round (at most
+    /// 32).
     fn rounds(bits_per_second: f64) -> [u64; 8] {
         const PART: u64 = 8 << 20;
         let mut now = Instant::now();

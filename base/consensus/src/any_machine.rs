@@ -1,4 +1,5 @@
-//! Hides the type of a machine from the consensus thread, so that the thread and raft are compiled once and not for every service.
+//! Erases the type of a state machine, so that the consensus thread and raft are compiled once instead of
+//! once per service.
 
 use std::any::Any;
 
@@ -10,7 +11,7 @@ use crate::event::Event;
 /// An effect of an [`AnyMachine`].
 pub(crate) type AnyEffect = Box<dyn Any + Send>;
 
-/// A machine of any type.
+/// A type-erased state machine.
 pub(crate) struct AnyMachine(Box<dyn DynMachine>);
 
 impl AnyMachine {
@@ -54,7 +55,7 @@ impl<M: Machine<Effect: Send> + Send + 'static> DynMachine for M {
     }
 }
 
-/// Gives the effects of an event their type again. `E` is the effect of the store's machines.
+/// Downcasts the effects in an event to `E`, the effect type of the store's state machines.
 pub(crate) fn typed<E: 'static>(event: Event<AnyEffect>) -> Event<E> {
     let downcast = |effect: AnyEffect| *effect.downcast().expect("all machines of a store have one type");
     match event {

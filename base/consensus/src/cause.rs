@@ -1,27 +1,28 @@
-//! Decides whether the system refused something or files are bad, because only bad files are put aside.
+//! Distinguishes errors caused by the environment, such as a full disk, from errors caused by bad files. Only
+//! bad files may be moved aside.
 //!
-//! It looks at the text of an error, because often there is nothing else: sled passes errors from thread to
-//! thread as text, and panics with them.
+//! Errors are classified by their text, because often nothing else is available: sled passes errors between
+//! threads as text, and includes them in panic messages.
 
 use rustix::io::Errno;
 
-/// System errors that say that a file is missing, is not what it should be, or cannot be read.
+/// OS errors that mean that a file is missing, is not what it should be, or cannot be read.
 const BAD_FILE: [Errno; 6] =
     [Errno::NOENT, Errno::EXIST, Errno::NOTDIR, Errno::ISDIR, Errno::INVAL, Errno::IO];
 
-/// Whether the system refused something: no space, no rights, too many open files. The files are as good as
-/// before.
+/// Returns whether the operating system rejected an operation for a reason such as no space, no permission or
+/// too many open files. Such an error does not mean that the files are damaged.
 pub(crate) fn is_refusal(error: &str) -> bool {
     errno(error).is_some_and(|errno| !BAD_FILE.contains(&errno))
 }
 
-/// Whether the disk, or a quota on it, is full.
+/// Returns whether the error means that the disk is full or a disk quota is exceeded.
 pub(crate) fn is_full(error: &impl ToString) -> bool {
     matches!(errno(&error.to_string()), Some(Errno::NOSPC | Errno::DQUOT))
 }
 
 fn errno(error: &str) -> Option<Errno> {
-    // The wording of raft-engine.
+    // raft-engine reports a full disk with these strings.
     if error.contains("kind: StorageFull") || error.contains(": nospace") {
         return Some(Errno::NOSPC);
     }
@@ -29,7 +30,7 @@ fn errno(error: &str) -> Option<Errno> {
         let (_, rest) = error.split_once(before)?;
         rest.split(after).next()?.parse().ok()
     };
-    // The texts of `io::Error`, as `Display` and as `Debug`.
+    // Match both the `Display` and the `Debug` format of `io::Error`.
     let errno = number("(os error ", ')').or_else(|| number("Os { code: ", ','));
     errno.map(Errno::from_raw_os_error)
 }
@@ -44,7 +45,7 @@ mod tests {
     fn what_the_system_refused_says_nothing_of_the_files() {
         let texts = |error: Errno| {
             let error = || io::Error::from(error);
-            // The text that sled passes on from a thread of its own.
+            // Cloning converts the error to text, as when sled forwards it from one of its own threads.
             let passed_on = sled::Error::Io(error()).clone();
             [
                 format!("state: {}", sled::Error::Io(error())),

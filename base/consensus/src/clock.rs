@@ -1,6 +1,7 @@
-//! The clock of a store, and the file `clock`, from which its next start knows how long it was off.
+//! The clock of a store, and the file `clock`, which tells the store at its next start how long it was down.
 //!
-//! The file has a [`pb::ClockNote`] and its CRC-32. Its renaming is not synced: an older one only makes the gap seem longer.
+//! The file contains a [`pb::ClockNote`] and its CRC-32. The rename that replaces the file is not synced,
+//! because an older file only makes the downtime seem longer.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -12,7 +13,8 @@ use parking_lot::{Mutex, MutexGuard};
 
 const FILE: &str = "clock";
 
-/// The monotonic time of the replicas. Unlike `Instant`, it advances while the host is suspended, so a read lease cannot outlive a suspend.
+/// The monotonic time of the replicas. Unlike `Instant`, it advances while the host is suspended, so a read
+/// lease cannot outlive a suspend.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Uptime {
     started: Duration,
@@ -31,7 +33,7 @@ impl Uptime {
 #[derive(Debug)]
 pub(crate) struct SharedClock {
     clock: Mutex<GuardedClock>,
-    /// Locked while it is written.
+    /// Path of the `clock` file. The lock is held while the file is written.
     file: Mutex<PathBuf>,
 }
 
@@ -41,7 +43,7 @@ impl SharedClock {
         SharedClock { clock: Mutex::new(clock), file: Mutex::new(directory.join(FILE)) }
     }
 
-    /// The clock at this moment.
+    /// Updates the clock to the current time, and returns it locked.
     pub(crate) fn read(&self) -> MutexGuard<'_, GuardedClock> {
         let mut clock = self.clock.lock();
         if clock.read(reading()).awaits_time_service() && eggs_wire::is_clock_synchronized() {
@@ -59,12 +61,13 @@ impl SharedClock {
         self.read().date()
     }
 
-    /// Takes in the time of a group, however far it is ahead of the system's clock: time never goes back.
+    /// Advances the clock to a group's time, however far that is ahead of the system clock, so that time
+    /// never goes backwards.
     pub(crate) fn raise(&self, to: Time) {
         self.clock.lock().raise(to);
     }
 
-    /// Writes the file. Blocks. A full disk keeps the older one.
+    /// Writes the `clock` file, blocking the thread. If the disk is full, the previous file is kept.
     pub(crate) fn save(&self) {
         let file = self.file.lock();
         let mut bytes = self.read().note().encode_to_vec();
@@ -84,7 +87,8 @@ fn read_note(directory: &Path) -> Option<pb::ClockNote> {
     pb::ClockNote::decode_slice(note).ok().filter(|note| note.date != 0)
 }
 
-/// An instant at which the store in this directory was still running. `None`: it has noted none.
+/// Returns an instant at which the store in `directory` was still running, or `None` if the store has not
+/// recorded one.
 pub fn last_running(directory: &Path) -> Option<Time> {
     let note = read_note(directory)?;
     Some(note.calendar.unwrap_or_default().instant(Time(note.date)))

@@ -1,18 +1,22 @@
-//! Shares the work of a crowded turn among the cores, while the consensus thread waits (CS-12).
+//! A thread pool that spreads the work of a busy turn across the cores while the consensus thread waits
+//! (CS-12).
 
 use std::sync::LazyLock;
 
 use rayon::iter::{IntoParallelIterator as _, ParallelIterator as _};
 use rayon::{ThreadPool, ThreadPoolBuilder};
 
-/// Fewer commands or reads are done sooner than the crew has woken and returned.
+/// Minimum number of commands or reads for which the thread pool is used. Fewer take less time than waking
+/// the pool and collecting its results.
 pub(crate) const CROWD: usize = 32;
-/// Further threads would mostly wait for the consensus thread's own part.
+/// Maximum size of the thread pool. More threads would mostly wait for the serial part of a turn, which runs
+/// on the consensus thread.
 const THREADS_MAX: usize = 16;
 
 thread_local! {
-    /// The first crowded turn starts it. Each consensus thread has its own, because a thread must read only one [log](crate::log_files).
-    /// `None`: the host has one core, or refuses threads.
+    /// The thread pool, started by the first turn that needs it. Each consensus thread has its own pool,
+    /// because a thread must read only one [log](crate::log_files). `None` if the host has only one core, or
+    /// the threads cannot be spawned.
     static POOL: Option<ThreadPool> = {
         let builder = ThreadPoolBuilder::new().num_threads(threads()).thread_name(|_| "meta-crew".to_owned());
         (threads() > 1).then(|| builder.build().ok()).flatten()
@@ -25,7 +29,8 @@ pub(crate) fn threads() -> usize {
     CORES.min(THREADS_MAX)
 }
 
-/// Runs `work` for each part, and returns the results in their order. `operations` counts the commands or reads in all parts.
+/// Runs `work` for each part, in parallel if that is worthwhile, and returns the results in order.
+/// `operations` is the total number of commands or reads in all parts.
 pub(crate) fn map<T: Send, R: Send>(
     parts: Vec<T>,
     operations: usize,
@@ -34,7 +39,7 @@ pub(crate) fn map<T: Send, R: Send>(
     if operations >= CROWD { share(parts, work) } else { parts.into_iter().map(work).collect() }
 }
 
-/// As [`map`], for parts that are known to be a crowd.
+/// Like [`map`], for parts that are already known to contain enough work for the thread pool.
 pub(crate) fn share<T: Send, R: Send>(parts: Vec<T>, work: impl Fn(T) -> R + Sync) -> Vec<R> {
     if parts.len() < 2 {
         return parts.into_iter().map(work).collect();

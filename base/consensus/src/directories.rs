@@ -10,7 +10,7 @@ pub(crate) fn sync_directory(directory: &Path) -> Result<(), StorageError> {
     File::open(directory).and_then(|file| file.sync_all()).map_err(|error| io_failed(directory, &error))
 }
 
-/// Removes a directory, if there is one.
+/// Removes a directory and its contents, if it exists.
 pub(crate) fn remove_directory(path: &Path) -> io::Result<()> {
     match fs::remove_dir_all(path) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error),

@@ -1,25 +1,25 @@
-//! The error of every request to consensus, and of opening a store.
+//! The error type for consensus requests and for opening a store.
 
-/// Why a request got no answer. After `NotLeader` and `Stopped` it is unknown whether a write happened, since
-/// it may have been proposed before the leader changed. If it is repeated with its session and sequence, it
-/// happens only once.
+/// The reason why a request failed. After `NotLeader` or `Stopped` it is unknown whether a write took effect,
+/// since it may have been proposed before the leader changed. A write that is retried with the same session
+/// and sequence takes effect only once.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConsensusError {
-    /// `leader` is the HOST:PORT of the store that leads, if that is known here.
+    /// This store does not lead the group. `leader` is the HOST:PORT of the leader, if it is known.
     #[error("this host does not lead the group")]
     NotLeader { leader: Option<String> },
     #[error("too many requests are waiting")]
     Busy,
-    /// A bulk write has waited too long for its turn, and was not proposed. The store makes progress.
+    /// A bulk write waited too long in the queue, and was not proposed. The store is still making progress.
     #[error("other bulk writes are ahead")]
     Overloaded,
-    /// It is stopping, or was stopped by a storage error.
+    /// The consensus thread is stopping, or was stopped by a storage error.
     #[error("consensus has stopped")]
     Stopped,
     #[error("{0}")]
     Storage(String),
-    /// The files have lost or damaged what was acknowledged. This replica may have forgotten its votes and
-    /// must not continue.
+    /// Acknowledged data in the store's files is lost or damaged. This replica may have forgotten its votes
+    /// and must not continue.
     #[error("{0}")]
     Damaged(String),
 }

@@ -1,4 +1,4 @@
-//! The consensus thread: takes in what came, runs a turn, sends and answers.
+//! The event loop of the consensus thread: receives input, runs a turn, and sends messages and replies.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, mpsc};
@@ -38,14 +38,15 @@ mod reads;
 mod requests;
 mod writes;
 
-/// A longer run of commands is applied by a worker. This one takes about half a millisecond, ten times the way there and back.
+/// Maximum size of a run of commands that is applied inline. Longer runs go to a worker. A run of this size
+/// takes about half a millisecond, ten times the round trip to a worker.
 const SHORT_RUN_BYTES: u64 = 8 << 10;
-/// Bytes of peers' messages that are taken in before a turn. With the proposed commands they become one write of the
-/// log, which must stay below 2 GiB in raft-engine.
+/// Maximum bytes of peer messages that are received before a turn. Together with the proposed commands they
+/// become one log write, which raft-engine limits to less than 2 GiB.
 const BYTES_PER_TURN: usize = 64 << 20;
-/// How often to look whether a snapshot of another store is installed.
+/// Interval for polling whether a snapshot received from another store has been installed.
 const INSTALL_PAUSE: Duration = Duration::from_millis(5);
-/// How long a stop waits for others to take over what is led here.
+/// Maximum time that a shutdown waits for other stores to take over the groups that this store leads.
 const HAND_OVER_MAX: Duration = Duration::from_millis(1000);
 /// Time between updates of the metrics that are not updated as they change.
 const GAUGES_INTERVAL: Duration = Duration::from_secs(5);
@@ -53,14 +54,14 @@ const GAUGES_INTERVAL: Duration = Duration::from_secs(5);
 /// Passes an event on to the service.
 pub(crate) type OnEvent = Box<dyn FnMut(Event<AnyEffect>) + Send>;
 
-/// What the thread does next.
+/// The action that the consensus thread takes after an iteration of its loop.
 pub(crate) enum Next {
     GoOn,
     End,
     RebuildState,
 }
 
-/// A command on its way, and the caller that waits for its answer.
+/// A proposed command, and the caller that is waiting for its reply.
 struct Proposed {
     group: GroupId,
     call: Call,
@@ -69,7 +70,7 @@ struct Proposed {
     is_bulk: bool,
 }
 
-/// A turn whose write of the log is due.
+/// A turn that has begun, and whose log write is the next step.
 pub(crate) struct HalfTurn {
     begun: BegunTurn,
     started: Instant,
@@ -77,26 +78,28 @@ pub(crate) struct HalfTurn {
     answers: usize,
 }
 
-/// The way from the workers back to the thread. `None` stands for a job that has panicked.
+/// The channel on which workers return finished jobs to the consensus thread. A worker sends `None` if its
+/// job panicked.
 type JobResults =
     (mpsc::Sender<Option<FinishedJob<AnyEffect>>>, mpsc::Receiver<Option<FinishedJob<AnyEffect>>>);
 
-/// What the consensus thread owns.
+/// The state of the consensus thread.
 pub(crate) struct EventLoop {
     name: &'static str,
     replicas: FileReplicas,
     shared: Arc<Shared>,
     outbox: Outbox,
     started: Instant,
-    /// Measured from `started`. Ticks pause while the host is suspended, which only makes a follower wait longer before an election.
+    /// The tick schedule, measured from `started`. Ticks pause while the host is suspended, which only makes
+    /// a follower wait longer before an election.
     ticks: Ticks,
     uptime: Uptime,
     patience: patience::Patience,
-    /// Taken out of the inbox, but not handled yet.
+    /// Requests that were taken from the inbox but have not been handled yet.
     requests: VecDeque<Message>,
     mail: VecDeque<Mail>,
     bulk: bulk::Bulk<Write>,
-    /// Requests for groups that do not serve yet.
+    /// Requests for groups that are still starting.
     early: Vec<(GroupId, Message)>,
     job_results: JobResults,
     waiting: BTreeMap<ProposalId, Proposed>,
@@ -104,7 +107,7 @@ pub(crate) struct EventLoop {
     reads: Reads<Box<dyn Reading>>,
     log_readers: BTreeMap<ReadTicket, LogReader>,
     led: BTreeSet<GroupId>,
-    /// Stores whose queue had no room for something.
+    /// Stores to which a message could not be sent because their queue was full.
     unsent: BTreeSet<StoreId>,
     on_event: OnEvent,
     space: log_space::LogSpace,
@@ -112,7 +115,7 @@ pub(crate) struct EventLoop {
     gauges_at: Option<Instant>,
     wants_rebuild: bool,
     is_stop_asked: bool,
-    /// When the thread ends at the latest. Set when a stop is requested.
+    /// The deadline by which the thread exits. Set when a stop is requested.
     stop_at: Option<Instant>,
 }
 
@@ -156,15 +159,15 @@ impl EventLoop {
         }
     }
 
-    /// Takes in the roles that the groups got while they were opened.
+    /// Applies the roles that the groups acquired while they were being opened.
     pub(crate) fn begin(&mut self, roles: Vec<(GroupId, Role)>) {
         for (group, role) in roles {
             self.role(group, role);
         }
     }
 
-    /// Waits until there is something to do. Meanwhile callers may read ([`IdleState`]). `None` would mean that another
-    /// thread has taken the state, which none does.
+    /// Waits until there is work to do. Meanwhile, callers may run reads on their own threads
+    /// ([`IdleState`]). Returns `None` only if another thread has taken the state, which never happens.
     pub(crate) fn wait(mut self: Box<Self>, idle: &IdleState, pulse: &Pulse) -> Option<(Box<Self>, Notices)> {
         let until = self.wait_until();
         let shared = Arc::clone(&self.shared);
@@ -176,7 +179,7 @@ impl EventLoop {
         Some((event_loop, notices))
     }
 
-    /// Takes in what came, and begins a turn if there is something to do.
+    /// Processes incoming notices, messages and requests, and begins a turn if there is work to do.
     pub(crate) fn begin_work(&mut self, notices: Notices) -> Result<Option<HalfTurn>, GroupError> {
         self.replicas.log().has_room().map_err(of_store)?;
         self.wants_rebuild = self.space.look(&mut self.replicas, self.name, self.uptime.elapsed());
@@ -191,7 +194,8 @@ impl EventLoop {
         (busy || self.replicas.has_work()).then(|| self.begin_turn()).transpose()
     }
 
-    /// Writes the log. Meanwhile callers may read, as during a [wait](EventLoop::wait).
+    /// Writes the turn's entries to the log. Meanwhile, callers may run reads, as during a
+    /// [wait](EventLoop::wait).
     pub(crate) fn write_log(self: Box<Self>, turn: &mut HalfTurn, idle: &IdleState) -> Option<Box<Self>> {
         if !turn.begun.has_writes() {
             return Some(self);
@@ -203,7 +207,7 @@ impl EventLoop {
         idle.take()
     }
 
-    /// Ends the turn, if one was begun, and does what is due after it.
+    /// Ends the turn, if one was begun, and does the housekeeping that follows it.
     pub(crate) fn end_work(&mut self, turn: Option<HalfTurn>) -> Result<Next, GroupError> {
         turn.map_or(Ok(()), |turn| self.end_turn(turn))?;
         self.replicas.state_mut().work(Instant::now()).map_err(of_store)?;
@@ -220,7 +224,7 @@ impl EventLoop {
         })
     }
 
-    /// Takes in what the workers have done.
+    /// Collects the results of the jobs that the workers have finished.
     fn take_results(&mut self) -> Result<(), GroupError> {
         while let Ok(result) = self.job_results.1.try_recv() {
             let panicked = || of_store(StorageError::new("a worker has panicked while it applied commands"));
@@ -243,7 +247,8 @@ impl EventLoop {
         Ok(())
     }
 
-    /// Reports how many groups do not serve yet, and lets the requests for the others go on.
+    /// Publishes the number of groups that are still starting, and releases the waiting requests for groups
+    /// that have started.
     fn follow_start(&mut self) {
         let starting = self.replicas.starting();
         if self.shared.set_unchecked(starting) > 0 && starting == 0 {
@@ -254,7 +259,8 @@ impl EventLoop {
         }
     }
 
-    /// Drops the replicas as a crash would, and goes on with those that `open` returns (CS-8). Callers that wait ask again.
+    /// Drops the replicas as a crash would, and continues with the replicas that `open` returns (CS-8).
+    /// Waiting callers get `NotLeader`, so that they retry.
     pub(crate) fn reopen<E>(
         mut self: Box<Self>,
         open: impl FnOnce() -> Result<Opened, E>,
@@ -263,7 +269,7 @@ impl EventLoop {
         self.refuse_all(&ConsensusError::NotLeader { leader: None });
         self.space.finish();
         drop(self.replicas);
-        // The results of jobs that still run are of the former replicas.
+        // Replace the channel, because jobs that are still running belong to the old replicas.
         self.job_results = mpsc::channel();
         let roles;
         (self.replicas, roles) = open()?;
@@ -273,7 +279,7 @@ impl EventLoop {
         Ok(self)
     }
 
-    /// Handles a read on the caller's thread. Returns whether the consensus thread has something to do now.
+    /// Handles a read on the caller's thread. Returns whether the consensus thread now has work to do.
     pub(crate) fn read_while_idle(&mut self, request: Message) -> bool {
         self.pass_time();
         self.take([request]);
@@ -287,17 +293,19 @@ impl EventLoop {
             || self.bulk.has_next(|group| Self::is_behind(&self.replicas, group))
     }
 
-    /// Whether the bulk writes of a group must wait: for its state to be written, or for its followers.
+    /// Returns whether a group's bulk writes must wait until its state has been written or its followers have
+    /// caught up.
     fn is_behind(replicas: &FileReplicas, group: GroupId) -> bool {
         replicas.state().is_behind(group) || replicas.holds_bulk_writes(group)
     }
 
-    /// Lets the ticks pass that went by while the thread was idle.
+    /// Advances the replicas by the ticks that elapsed while the thread was idle.
     fn pass_time(&mut self) {
         self.replicas.pass(self.ticks.gone_by(self.started.elapsed()));
     }
 
-    /// When to wake at the latest. `None`: only for a request, because an idle store must not wake by itself.
+    /// Returns the latest time at which the thread must wake up, or `None` to sleep until a request arrives.
+    /// An idle store must not wake up by itself.
     fn wait_until(&mut self) -> Option<Instant> {
         if self.has_work() {
             return Some(Instant::now());
@@ -335,7 +343,8 @@ impl EventLoop {
         Ok(())
     }
 
-    /// Returns whether there was any.
+    /// Passes queued peer messages to the replicas, up to `BYTES_PER_TURN`. Returns whether there were any
+    /// messages.
     fn take_mail(&mut self) -> Result<bool, GroupError> {
         let mut bytes = 0;
         let some = !self.mail.is_empty();
@@ -351,8 +360,8 @@ impl EventLoop {
         Ok(some)
     }
 
-    /// Ticks once per tick of real time. A thread that stood still ticks once, not for all the time it
-    /// missed.
+    /// Ticks the replicas if a tick is due in real time. A thread that was stalled ticks only once, instead
+    /// of catching up on the ticks it missed.
     fn tick(&mut self) -> Result<bool, GroupError> {
         let now = self.started.elapsed();
         if !self.replicas.needs_ticks() {
@@ -385,7 +394,8 @@ impl EventLoop {
         self.start_jobs()?;
         let answers = early.answers.len();
         self.catch_up(&early.answers)?;
-        // These answers do not wait for this turn's write, because they were committed before it.
+        // These replies need not wait for this turn's log write, because their commands were committed before
+        // it.
         self.tell(early);
         Ok(HalfTurn { begun, started, now, answers })
     }
@@ -408,8 +418,9 @@ impl EventLoop {
         self.answer_log_reads()
     }
 
-    /// Passes on the results of half a turn. Roles come first: a new leader learns from the state what to do,
-    /// and a store that does not lead has nothing to do.
+    /// Delivers the results of one half of a turn. Role changes come first and suppress the group's effects:
+    /// a new leader derives its pending work from the state, and a store that is no longer the leader has
+    /// nothing to do.
     fn tell(&mut self, turn: Turn<AnyEffect>) {
         let changed: BTreeSet<GroupId> = turn.roles.iter().map(|&(group, _)| group).collect();
         for (group, role) in turn.roles {
@@ -437,8 +448,9 @@ impl EventLoop {
             Role::Follower { .. } | Role::Removed => self.led.remove(&group),
         };
         self.patience.note_role(role);
-        // A state from a snapshot, or from opening the store again, came without answers. No reply may be earlier than what it shows
-        // (BK-1). If the row cannot be read, the next command fails.
+        // A state that comes from a snapshot, or from reopening the store, produced no replies that would
+        // have advanced the clock. Advance it now, because no reply may have an earlier time than the state
+        // it shows (BK-1). If the clock row cannot be read, the next command fails.
         if let Some(Ok(time)) = self.replicas.local_view(group).map(group::clock) {
             self.shared.clock.raise(time);
         }
@@ -451,9 +463,9 @@ impl EventLoop {
         (self.on_event)(Event::Role(group, role));
     }
 
-    /// Takes in the clocks of the groups. A command's time can be later than the clock was when it was
-    /// proposed, because those before it in the turn used up time too. The caller must not get the answer
-    /// with an earlier time.
+    /// Advances the store's clock to the clocks of the groups in `answers`. A command's time can be later
+    /// than the clock was when it was proposed, because earlier commands in the turn consumed timestamps too.
+    /// A reply must not carry an earlier time than its command.
     fn catch_up(&self, answers: &[Answer<AnyEffect>]) -> Result<(), GroupError> {
         for run in answers.chunk_by(|a, b| a.group == b.group) {
             let group = run[0].group;
@@ -490,7 +502,7 @@ impl EventLoop {
         Some(proposed)
     }
 
-    // ---- now and then ----
+    // ---- periodic work ----
 
     fn gauges(&mut self) {
         if self.gauges_at.is_some_and(|at| at.elapsed() < GAUGES_INTERVAL) {
@@ -516,8 +528,8 @@ impl EventLoop {
 
     // ---- stopping ----
 
-    /// Whether no caller waits here for an answer and no group is led here that others could lead, or
-    /// `latest` has come.
+    /// Returns whether the thread may exit: either the deadline `latest` has passed, or no caller is waiting
+    /// for a reply and this store leads no group that another store could lead.
     fn may_stop(&self, latest: Instant) -> bool {
         let replicated =
             |id: &GroupId| self.replicas.status(*id).is_some_and(|status| status.membership.voters.len() > 1);
@@ -529,7 +541,7 @@ impl EventLoop {
         done || Instant::now() >= latest
     }
 
-    /// Answers every caller that still waits.
+    /// Closes the inbox, and fails all pending requests with `Stopped`.
     pub(crate) fn end(&mut self) {
         self.shared.inbox.close();
         self.shared.stopped.cancel();
@@ -557,7 +569,8 @@ impl EventLoop {
     pub(crate) fn close(mut self) -> Result<(), GroupError> {
         self.space.finish();
         let (_, state, snapshots) = self.replicas.into_stores();
-        // A snapshot that is being taken would keep the changes of its group from being written.
+        // Drop the snapshots first, because a snapshot in progress would prevent its group's changes from
+        // being written.
         drop(snapshots);
         state.close().map_err(of_store)
     }
@@ -572,12 +585,12 @@ fn use_threads(replicas: &mut FileReplicas) {
     });
 }
 
-/// For an error that is of no particular group.
+/// Wraps an error that concerns the whole store rather than a particular group.
 fn of_store(error: StorageError) -> GroupError {
     GroupError { group: GroupId(0), error }
 }
 
-/// Puts messages into the outbox. `unsent` gets the stores that it has no room for.
+/// Returns a closure that puts messages into the outbox. Stores whose queue is full are added to `unsent`.
 fn sending<'a>(
     outbox: &'a mut Outbox,
     unsent: &'a mut BTreeSet<StoreId>,

@@ -1,4 +1,4 @@
-//! How async code writes to and reads from the consensus thread.
+//! The handle through which async code sends writes and reads to the consensus thread.
 
 use std::fmt;
 use std::sync::Arc;
@@ -37,12 +37,13 @@ impl fmt::Debug for Handle {
 }
 
 impl Handle {
-    /// Replicates a command and returns the machine's reply.
+    /// Replicates a command and returns the state machine's reply.
     ///
-    /// `prepare` runs in a turn of the leader, on the state just before the proposal, and makes the choices. Writes to other groups
-    /// may be prepared at the same time. If it returns `Err(bytes)`, the answer is `Refused` with these bytes, and nothing is
-    /// logged. A repeated (session, sequence) gets its first reply without being prepared again. While the first
-    /// attempt is on its way, a refusal becomes `Busy`.
+    /// `prepare` builds the command and makes any choices that it needs. It runs in a turn of the leader, on
+    /// the state just before the proposal. Writes to other groups may be prepared concurrently. If `prepare`
+    /// returns `Err(bytes)`, the result is `Refused` with these bytes, and nothing is logged. A retry with
+    /// the same (session, sequence) gets the first attempt's reply without being prepared again. While the
+    /// first attempt is still in flight, a retry that would be `Refused` gets `Busy` instead.
     pub async fn write(
         &self,
         group: GroupId,
@@ -53,8 +54,9 @@ impl Handle {
         self.propose(group, Call { session, sequence, is_remembered: true }, Box::new(prepare), false).await
     }
 
-    /// As [`Handle::write`], for a command with many operations. It waits until the store has room for it, so that it does not delay
-    /// others. After 2 s of that the error is `Overloaded`.
+    /// Like [`Handle::write`], for a command with many operations. The write waits until the store has
+    /// capacity for it, so that it does not delay other writes. After waiting for 2 s, it fails with
+    /// `Overloaded`.
     pub async fn write_bulk(
         &self,
         group: GroupId,
@@ -65,7 +67,8 @@ impl Handle {
         self.propose(group, Call { session, sequence, is_remembered: true }, Box::new(prepare), true).await
     }
 
-    /// As [`Handle::write`], for a machine that keeps the sessions itself. A repetition is prepared and logged again.
+    /// Like [`Handle::write`], for a state machine that tracks sessions itself. A retry is prepared and
+    /// logged again.
     pub async fn write_each_time(
         &self,
         group: GroupId,
@@ -88,13 +91,15 @@ impl Handle {
         answered.await.unwrap_or(Err(ConsensusError::Stopped))
     }
 
-    /// Runs `read` in a turn, perhaps beside other reads, and before writes that are not answered yet. What it sees with [`Views::get`] is
-    /// linearizable, for all groups that it asks for.
+    /// Runs `read` in a turn, possibly concurrently with other reads, and ordered before any writes that have
+    /// not been answered yet. Everything that it reads through [`Views::get`] is linearizable, across all
+    /// groups that it accesses.
     ///
-    /// `groups` are confirmed first: this store leads them (otherwise the error is `NotLeader`), and their
-    /// state is at least as recent as this call. If `read` asks for other groups that are led here, those are
-    /// confirmed too and it runs again. So it must be repeatable, and only the last run counts. In groups
-    /// without other voters, and under a lease, nothing has to be confirmed and it runs once.
+    /// First, `groups` are confirmed: this store leads them (otherwise the error is `NotLeader`), and their
+    /// state is at least as recent as this call. If `read` accesses other groups that this store leads, those
+    /// are confirmed too and `read` runs again. It must therefore be repeatable, and only its last run
+    /// counts. Groups without other voters, and groups under a lease, need no confirmation, so `read` runs
+    /// only once.
     pub async fn read<R: Send + 'static>(
         &self,
         groups: Vec<GroupId>,
@@ -105,8 +110,8 @@ impl Handle {
         answered.await.unwrap_or(Err(ConsensusError::Stopped))
     }
 
-    /// As [`Handle::read`], for a `read` that takes microseconds. While the consensus thread is idle or writes its log, it runs on the
-    /// caller's thread, and blocks that.
+    /// Like [`Handle::read`], for a `read` that takes only microseconds. If the consensus thread is idle or
+    /// is writing its log, `read` runs on the caller's thread and blocks it.
     pub async fn read_briefly<R: Send + 'static>(
         &self,
         groups: Vec<GroupId>,
@@ -117,7 +122,8 @@ impl Handle {
         answered.await.unwrap_or(Err(ConsensusError::Stopped))
     }
 
-    /// As [`Handle::read_briefly`], for a `read` that only [keeps](Views::keep) a group. It does not make that group start before others.
+    /// Like [`Handle::read_briefly`], for a `read` that only [keeps](Views::keep) a view of a group. Does not
+    /// give that group priority during startup.
     pub async fn read_to_keep<R: Send + 'static>(
         &self,
         group: GroupId,
@@ -129,8 +135,8 @@ impl Handle {
         answered.await.unwrap_or(Err(ConsensusError::Stopped))
     }
 
-    /// Reads the logs of the groups that this store leads, or a snapshot. `group` is the first one of `op`. The caller has
-    /// [observed](Handle::observe) `op.cut`.
+    /// Reads the logs of the groups that this store leads, or a snapshot. `group` must be the first group in
+    /// `op`. The caller must have [observed](Handle::observe) `op.cut`.
     pub async fn read_log(
         &self,
         group: GroupId,
@@ -141,8 +147,8 @@ impl Handle {
         answered.await.unwrap_or(Err(ConsensusError::Stopped))
     }
 
-    /// Runs `read` once on the consensus thread without confirming anything: [`Views::get`] shows only what
-    /// this store leads as far as it knows.
+    /// Runs `read` once on the consensus thread without confirming leadership. [`Views::get`] returns only
+    /// the groups that this store believes it leads.
     pub async fn local<R: Send + 'static>(
         &self,
         read: impl FnOnce(&Views<'_>, Time) -> R + Send + 'static,
@@ -156,7 +162,7 @@ impl Handle {
         answered.await.map_err(|_| ConsensusError::Stopped)
     }
 
-    /// The status of every group of this store; empty once it has stopped.
+    /// Returns the status of every group of this store, or an empty list if the store has stopped.
     pub async fn status(&self) -> Vec<GroupStatus> {
         let (answer, answered) = oneshot::channel();
         match self.ask(Message::Status(answer)) {
@@ -165,12 +171,13 @@ impl Handle {
         }
     }
 
-    /// How many groups do not serve yet, because they are being checked or rebuilt after a start.
+    /// Returns the number of groups that cannot serve requests yet, because they are being checked or rebuilt
+    /// after startup.
     pub fn unchecked(&self) -> usize {
         self.shared.unchecked()
     }
 
-    /// Whether the store's disk is so full that requests that add data must be refused.
+    /// Returns whether the store's disk is so full that requests that add data must be rejected.
     pub fn is_almost_full(&self) -> bool {
         self.space.is_full()
     }
@@ -180,8 +187,8 @@ impl Handle {
         self.ask(Message::Snapshot(group))
     }
 
-    /// Acts on a cluster map: learns addresses and leaders, founds the groups that this store should found,
-    /// and gives the groups it leads the wanted members. Cheap if the map has nothing new.
+    /// Applies a cluster map: learns addresses and leaders, creates the groups that this store should found,
+    /// and sets the wanted members of the groups that it leads. Cheap if the map has not changed.
     #[expect(
         clippy::needless_pass_by_value,
         reason = "maps are handed on; nobody needs to know whether it is kept"
@@ -190,43 +197,46 @@ impl Handle {
         self.shared.follow(&map);
     }
 
-    /// Founds groups with these voters, which include this store. Groups that it already has any trace of
-    /// stay as they are.
+    /// Creates groups with the given initial voters, which include this store. A group for which the store
+    /// already has any data is left unchanged.
     pub fn found(&self, groups: Vec<(GroupId, Vec<StoreId>)>) {
         self.shared.inbox.tell(|notices| notices.found.extend(groups));
     }
 
-    /// Sets where stores are, before there is a map.
+    /// Sets the addresses of other stores, for use before a cluster map is available.
     pub fn addresses(&self, addresses: Vec<(StoreId, String)>) {
         self.shared.add_addresses(addresses);
     }
 
-    /// Reports where other stores were found by asking at these addresses.
+    /// Reports the addresses at which other stores were discovered by querying them.
     pub fn found_at(&self, found: Vec<(StoreId, String)>) {
         self.shared.found_at(found);
     }
 
-    /// The store that leads a group, as far as it is known here.
+    /// Returns the store that leads a group, if this store knows it.
     pub fn leader(&self, group: GroupId) -> Option<StoreId> {
         self.shared.leader(group)
     }
 
-    /// Whether the replica here leads the group or follows a leader, whatever the map says.
+    /// Returns whether the local replica leads the group or follows a leader, regardless of what the cluster
+    /// map reports.
     pub fn hears_leader(&self, group: GroupId) -> bool {
         self.shared.hears_leader(group)
     }
 
-    /// HOST:PORT of another store that leads a group, as far as it is known here. For hints to clients.
+    /// Returns the HOST:PORT of a group's leader, if it is known and is another store. Used for hints to
+    /// clients.
     pub fn leader_address(&self, group: GroupId) -> Option<String> {
         self.shared.leader_address(group)
     }
 
-    /// The other store that leads a group, and its HOST:PORT. `None` also if the replica here does not hear it.
+    /// Returns the id and HOST:PORT of a group's leader, if that is another store. Returns `None` if the
+    /// local replica is not in contact with the leader.
     pub fn followed(&self, group: GroupId) -> Option<(StoreId, String)> {
         self.shared.followed(group)
     }
 
-    /// The stores that share a group with this one, and from which nothing arrives.
+    /// Returns the stores that share a group with this store but from which no messages are arriving.
     pub fn unheard(&self) -> Vec<StoreId> {
         self.shared.unheard().clone()
     }
@@ -235,12 +245,13 @@ impl Handle {
         self.shared.store
     }
 
-    /// How far the wall clock here is ahead of the others', in nanoseconds.
+    /// Returns how far this host's wall clock is ahead of the other stores' clocks, in nanoseconds.
     pub fn clock_offset(&self) -> i64 {
         self.shared.clock_offset()
     }
 
-    /// Answers the other stores on behalf of this one; see [`peer_streams`](crate::peer_streams).
+    /// Returns the handler that serves other stores on behalf of this store; see
+    /// [`peer_streams`](crate::peer_streams).
     pub fn peers(&self) -> PeerHandler {
         PeerHandler::new(Arc::clone(&self.shared))
     }
@@ -255,51 +266,55 @@ impl Handle {
         });
     }
 
-    /// Hands the groups led here to other stores that have caught up. Call it before an orderly stop.
+    /// Transfers leadership of the groups that this store leads to other stores that have caught up. Call
+    /// this before a graceful shutdown.
     pub fn hand_over(&self) {
         self.shared.inbox.tell(|notices| notices.hand_over = true);
     }
 
-    /// A time later than every one returned or observed before.
+    /// Returns a time that is later than every time previously returned or observed.
     pub fn now(&self) -> Time {
         self.shared.clock.now()
     }
 
-    /// How far the time of [`Handle::now`] is ahead of this host's clock.
+    /// Returns how far the time of [`Handle::now`] is ahead of this host's clock.
     pub fn clock_lead(&self) -> Duration {
         self.shared.clock.read().lead()
     }
 
-    /// Calls `with` on the store's clock, which is locked meanwhile.
+    /// Locks the store's clock and calls `with` on it.
     pub fn with_clock<T>(&self, with: impl FnOnce(&mut GuardedClock) -> T) -> T {
         with(&mut self.shared.clock.read())
     }
 
-    /// The date by which deadlines end now. `None`: that is the present instant.
+    /// Returns the date against which deadlines are currently checked, or `None` if it equals the current
+    /// instant.
     pub fn deadline_date(&self) -> Option<Time> {
         let mut clock = self.shared.clock.read();
         let now = clock.now();
         clock.deadline_date(now)
     }
 
-    /// The date by which locks end now. `None`: that is the present instant.
+    /// Returns the date against which lock expiry is currently checked, or `None` if it equals the current
+    /// instant.
     pub fn lock_date(&self) -> Option<Time> {
         let mut clock = self.shared.clock.read();
         let now = clock.now();
         clock.lock_date(now)
     }
 
-    /// Notes the time for the next start. Blocks.
+    /// Saves the current time to disk for the next startup. Blocks the thread.
     pub fn save_clock(&self) {
         self.shared.clock.save();
     }
 
-    /// Takes in a time from a message. Returns false if it is too far ahead to be believed.
+    /// Advances the clock to a time received in a message. Returns false if that time is too far ahead to be
+    /// plausible.
     pub fn observe(&self, seen: Time) -> bool {
         self.shared.clock.read().observe(seen)
     }
 
-    /// Waits until the thread has ended. Returns the reason if it failed.
+    /// Waits until the consensus thread has exited. Returns the reason if it failed.
     pub async fn stopped(&self) -> Option<String> {
         let mut stopped = self.stopped.clone();
         match stopped.wait_for(Option::is_some).await {
@@ -308,15 +323,16 @@ impl Handle {
         }
     }
 
-    /// Runs a read here if the consensus thread is idle or writes its log, and otherwise asks that thread.
+    /// Runs a read on the calling thread if the consensus thread is idle or is writing its log. Otherwise
+    /// sends the read to the consensus thread.
     fn ask_if_awake(&self, read: Message) -> Result<(), ConsensusError> {
-        // A thread that was woken needs its state.
+        // Do not take the state if the consensus thread has been woken, because it is about to need it.
         if !self.shared.inbox.is_state_free() {
             return self.ask(read);
         }
         match self.idle_state.read(read) {
             Ok(false) => {}
-            // A thread that has ended has answered the read.
+            // If the consensus thread has exited in the meantime, it has already answered the read.
             Ok(true) => self.shared.wake(),
             Err(read) => return self.ask(read),
         }

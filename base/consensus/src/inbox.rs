@@ -1,8 +1,8 @@
-//! What waits for the consensus thread. It is bounded, and taken at most once a turn.
+//! The inbox of the consensus thread. It is bounded, and is drained at most once per turn.
 //!
-//! Messages of peers are kept apart from requests of clients, so that heartbeats do not wait behind requests.
-//! Peers are bounded where their streams are read ([`transport`](crate::transport)): a stream with too much
-//! waiting here is not read any further.
+//! Messages from peers are kept separate from client requests, so that heartbeats do not wait behind
+//! requests. Peer messages are bounded where their streams are read ([`transport`](crate::transport)): a
+//! stream is not read any further while too much of its data is waiting here.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
@@ -15,10 +15,11 @@ use tokio::sync::OwnedSemaphorePermit;
 use crate::error::ConsensusError;
 use crate::message::Message;
 
-/// Requests that wait for the thread; further ones are answered `Busy`.
+/// Maximum number of requests that wait for the thread. Further requests get `Busy`.
 const REQUESTS_MAX: usize = 4096;
 
-/// A heartbeat may wait for a tick that comes within this time. An idle host lets several ticks pass at once.
+/// A heartbeat does not wake the thread if the next tick is due within this time. An idle host processes
+/// several ticks in one wake-up.
 const NEAR: Duration = TICK.saturating_mul(3);
 
 /// A batch of messages from another store.
@@ -26,10 +27,10 @@ pub(crate) struct Mail {
     pub(crate) from: StoreId,
     pub(crate) batch: PeerBatch,
     pub(crate) bytes: usize,
-    /// When it was read.
+    /// When the batch was read from its stream.
     pub(crate) came: Instant,
     pub(crate) wall: Time,
-    /// Gives its stream room for more once the batch is taken in.
+    /// Released once the batch has been processed, which lets its stream read more.
     pub(crate) _room: OwnedSemaphorePermit,
 }
 
@@ -42,25 +43,25 @@ pub(crate) struct Inbox {
 #[derive(Default)]
 struct Waiting {
     closed: bool,
-    /// The thread waits to be woken …
+    /// Whether the thread is asleep and must be woken for new work.
     asleep: bool,
-    /// … or until this time.
+    /// When the sleeping thread will wake up by itself, if ever.
     until: Option<Instant>,
-    /// The thread writes the log, and does not need its state.
+    /// Whether the thread is writing the log, and so does not need its state.
     is_lending: bool,
     requests: VecDeque<Message>,
     notices: Notices,
 }
 
-/// Everything that waits, except requests.
+/// Everything in the inbox other than client requests.
 #[derive(Default)]
 pub(crate) struct Notices {
     pub(crate) mail: Vec<Mail>,
-    /// Stores that something could not be sent to.
+    /// Stores to which a message could not be sent.
     pub(crate) unreachable: BTreeSet<StoreId>,
     pub(crate) found: BTreeMap<GroupId, Vec<StoreId>>,
     pub(crate) want: BTreeMap<GroupId, Wanted>,
-    /// A worker, or a read while the thread was idle, has left something to do.
+    /// Whether a worker, or a read that ran while the thread was idle, has left work for the thread.
     pub(crate) work: bool,
     pub(crate) hand_over: bool,
     pub(crate) stop: bool,
@@ -92,9 +93,9 @@ impl Inbox {
         Ok(())
     }
 
-    /// Adds what a peer sent. A heartbeat alone waits for the next tick if one is near: the thread need not
-    /// know sooner that a peer is there, and an idle thread would be woken mostly for this. Returns false if
-    /// the thread has ended.
+    /// Adds a batch from a peer. A batch with only a heartbeat does not wake the thread if a tick is due
+    /// soon: the thread need not learn any sooner that the peer is alive, and heartbeats would otherwise
+    /// cause most wake-ups of an idle thread. Returns false if the thread has exited.
     pub(crate) fn post(&self, mail: Mail) -> bool {
         let mut waiting = self.waiting.lock();
         if waiting.closed {
@@ -109,7 +110,7 @@ impl Inbox {
         true
     }
 
-    /// Returns false if the thread has ended.
+    /// Updates the pending notices and wakes the thread. Returns false if the thread has exited.
     pub(crate) fn tell(&self, notices: impl FnOnce(&mut Notices)) -> bool {
         let mut waiting = self.waiting.lock();
         if waiting.closed {
@@ -120,19 +121,21 @@ impl Inbox {
         true
     }
 
-    /// Whether the thread waits, and nothing has come that wakes it.
+    /// Returns whether the thread is waiting and has not been woken yet.
     #[cfg(test)]
     fn is_asleep(&self) -> bool {
         self.waiting.lock().asleep
     }
 
-    /// Whether the thread can do without its state for now.
+    /// Returns whether the consensus thread currently does not need its state, so that a caller may borrow
+    /// it.
     pub(crate) fn is_state_free(&self) -> bool {
         let waiting = self.waiting.lock();
         waiting.asleep || waiting.is_lending
     }
 
-    /// Runs work of the thread that does not need its state.
+    /// Runs `work`, which does not need the thread's state, and marks the state as available to callers
+    /// meanwhile.
     pub(crate) fn while_lent(&self, work: impl FnOnce()) {
         self.waiting.lock().is_lending = true;
         work();
@@ -148,8 +151,8 @@ impl Inbox {
         }
     }
 
-    /// Waits until something comes, or until `until` (`None`: without limit), and takes the notices. Takes the
-    /// requests too if `requests` is empty.
+    /// Waits until something arrives or `until` is reached (indefinitely if `None`), and returns the pending
+    /// notices. If `requests` is empty, also moves the pending requests into it.
     pub(crate) fn take(&self, requests: &mut VecDeque<Message>, until: Option<Instant>) -> Notices {
         let left = until.map_or(Duration::MAX, |until| until.saturating_duration_since(Instant::now()));
         let mut waiting = self.waiting.lock();
@@ -166,7 +169,7 @@ impl Inbox {
         std::mem::take(&mut waiting.notices)
     }
 
-    /// Accepts nothing more. What waits is dropped, which answers its callers.
+    /// Closes the inbox. Everything pending is dropped, which gives the waiting callers an error.
     pub(crate) fn close(&self) {
         let mut waiting = self.waiting.lock();
         waiting.closed = true;
@@ -198,7 +201,7 @@ mod tests {
         }
     }
 
-    /// No test waits this out.
+    /// A timeout that no test should reach.
     const FAR: Duration = Duration::from_secs(60);
 
     #[test]

@@ -6,10 +6,11 @@ use std::sync::Arc;
 use eggs_proto::StoreId;
 use metrics::{Counter, Histogram, Label};
 
-/// Several stores of one kind can run in one process, so the metrics of each have its id.
+/// The labels common to all metrics of a store. They include the store's id, because one process can run
+/// several stores of the same kind.
 #[derive(Debug, Clone)]
 pub(crate) struct Labels {
-    /// "shard", "crossdir", "shuckle".
+    /// The kind of store: "shard", "crossdir" or "shuckle".
     pub(crate) kind: &'static str,
     labels: [Label; 3],
 }
@@ -17,7 +18,7 @@ pub(crate) struct Labels {
 impl Labels {
     pub(crate) fn new(kind: &'static str, store: StoreId) -> Self {
         let id: Arc<str> = format!("{:016x}", store.0).into();
-        // `host` has the kind, too: dashboards of earlier versions look for it there.
+        // The `host` label also contains the kind, because dashboards for earlier versions expect it there.
         let labels = [Label::new("host", kind), Label::new("kind", kind), Label::new("store", id)];
         Labels { kind, labels }
     }
@@ -26,13 +27,14 @@ impl Labels {
         self.labels.iter()
     }
 
-    /// Of metrics about what the store sends to one other store, or gets from it.
+    /// Returns the labels for metrics about the traffic between this store and one peer.
     pub(crate) fn with_peer(&self, peer: String) -> Vec<Label> {
         self.iter().cloned().chain([Label::new("peer", peer)]).collect()
     }
 }
 
-/// These are looked up once, because each look-up copies and hashes the labels. So the recorder must be installed before.
+/// Handles for the metrics that every turn updates. They are looked up only once, because each lookup copies
+/// and hashes the labels. The recorder must therefore be installed first.
 #[derive(Debug)]
 pub(crate) struct TurnMetrics {
     pub(crate) turns: Counter,

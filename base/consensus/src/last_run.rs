@@ -1,19 +1,20 @@
-//! Whether everything that was written to a store's directory can still be read back, synced or not.
+//! Tracks whether everything that was written to a store's directory, synced or not, can still be read back.
 //!
-//! After a killed process it can: the kernel has every byte that was written. After a power cut, or after a
-//! write or sync that failed, it cannot: the page cache may even hold what the disk does not. As long as
-//! nothing has failed, `DIR/written.boot` names
+//! This holds after the process was killed, because the kernel has every byte that was written. It does not
+//! hold after a power loss or a failed write or sync: the page cache may then even contain data that is not
+//! on the disk. As long as nothing has failed, `DIR/written.boot` identifies:
 //!
-//! - the boot of the machine;
-//! - the mount of the file system, because a broken one is mounted again without what waited in memory;
-//! - the file itself, because a copy of the directory has another file, and perhaps only half of what changed
-//!   while it was made.
+//! - the machine's current boot;
+//! - the mount of the file system, because remounting a broken file system discards the data that was waiting
+//!   in memory;
+//! - the file itself, because a copy of the directory has a different inode, and may contain only part of
+//!   what changed while it was being copied.
 //!
 //! ```text
 //! boot BOOT-ID mounted NUMBER file INODE
 //! ```
 //!
-//! The file is never synced: whatever could lose it also makes it worthless.
+//! The file is never synced, because any event that could lose it would also invalidate it.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -26,13 +27,13 @@ use parking_lot::Mutex;
 use rustix::fs::{Advice, AtFlags, CWD, StatxFlags, fadvise, statx};
 
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
-/// `STATX_MNT_ID_UNIQUE` (Linux 6.8): a number that no later mount gets.
+/// `STATX_MNT_ID_UNIQUE` (Linux 6.8), which requests a mount id that no later mount reuses.
 const UNIQUE_MOUNT_ID: StatxFlags = StatxFlags::from_bits_retain(0x4000);
 
 /// The directories that this process has opened.
 static IN_USE: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
 
-/// Whether everything that was written to the directory before can be read back, synced or not.
+/// Returns whether everything previously written to the directory, synced or not, can be read back.
 pub(crate) fn can_be_read_back(directory: &Path) -> bool {
     IN_USE.lock().insert(directory.to_owned());
     is_of_now(directory)
@@ -44,8 +45,8 @@ fn is_of_now(directory: &Path) -> bool {
     matches!((fs::read_to_string(&path), now), (Ok(stored), Ok(now)) if stored == now)
 }
 
-/// From here on, what is written can be read back until a write fails or the machine stops. Call this only if
-/// everything that was written before was verified or is known to be readable.
+/// Records that everything written from now on can be read back, until a write fails or the machine stops.
+/// Call this only if everything written earlier has been verified or is known to be readable.
 pub(crate) fn begin(directory: &Path) {
     if is_of_now(directory) {
         return;
@@ -59,8 +60,8 @@ pub(crate) fn begin(directory: &Path) {
     }
 }
 
-/// A write or sync failed, or what was read is wrong. So the next start trusts only the disk, and verifies
-/// what is there.
+/// Records that a write or sync failed, or that a read returned bad data. The next start then trusts only the
+/// disk, and verifies its contents.
 pub(crate) fn write_failed(directory: &Path) {
     match fs::remove_file(path(directory)) {
         Err(error) if error.kind() != ErrorKind::NotFound => {
@@ -70,19 +71,21 @@ pub(crate) fn write_failed(directory: &Path) {
     }
 }
 
-/// For the panic hook, because the process ends at once. raft-engine panics when a sync fails, and sled when
-/// its pages are wrong.
+/// Marks all open directories as failed. Called by the panic hook, because the process exits immediately
+/// afterwards. raft-engine panics when a sync fails, and sled panics when its pages are corrupt.
 pub(crate) fn panicked() {
     // The thread that panics may hold the lock.
     let directories = IN_USE.try_lock().map(|directories| directories.clone()).unwrap_or_default();
     directories.iter().for_each(|directory| write_failed(directory));
 }
 
-/// Makes the kernel forget what it has of the snapshots in memory, so that the next reads show what is on the disk. The log does the same
-/// for itself. Every page of the state has a checksum that is compared at each read.
+/// Evicts the snapshots from the page cache, so that subsequent reads return what is on the disk. The log
+/// evicts its own files. The state needs no eviction, because each of its pages has a checksum that is
+/// verified on every read.
 ///
 /// # Errors
-/// If something cannot be written, now or since the last run. The kernel reports that only once.
+/// Fails if writing any of the files has failed, now or since the last run. The kernel reports such a failure
+/// only once.
 pub(crate) fn read_from_disk(directory: &Path) -> Result<(), StorageError> {
     let forgotten = for_each_file(&directory.join("snapshots"), &mut |file| {
         file.sync_all()?;
@@ -101,12 +104,13 @@ fn text(directory: &Path, inode: u64) -> io::Result<String> {
     Ok(format!("boot {} mounted {mounted} file {inode}\n", boot.trim()))
 }
 
-/// A number that the file system keeps from its mount to its unmount, and that is never used again.
+/// Returns a number that identifies the current mount of the file system. It stays the same until the
+/// unmount, and is never reused.
 fn mounting(directory: &Path) -> io::Result<u64> {
     let stat = statx(CWD, directory, AtFlags::empty(), UNIQUE_MOUNT_ID)?;
-    // Every container and every sandboxed service sees the file system through a mount of its own. What they
-    // share is its folder in sysfs (ext4, xfs, f2fs). It is made at the mount, with an inode number that is
-    // not used again.
+    // Every container and sandboxed service sees the file system through its own mount, so mount ids differ
+    // between them. They do share the file system's directory in sysfs (ext4, xfs, f2fs), which is created at
+    // mount time with an inode number that is not reused.
     let device = fs::read_link(format!("/sys/dev/block/{}:{}", stat.stx_dev_major, stat.stx_dev_minor));
     if let Some(name) = device.ok().as_deref().and_then(Path::file_name) {
         for kind in fs::read_dir("/sys/fs")? {
@@ -124,7 +128,7 @@ fn mounting(directory: &Path) -> io::Result<u64> {
     Ok(stat.stx_mnt_id)
 }
 
-/// Calls `each` with every file below `folder`, which may be missing.
+/// Calls `each` for every file below `folder`. Does nothing if `folder` does not exist.
 fn for_each_file(folder: &Path, each: &mut dyn FnMut(&File) -> io::Result<()>) -> io::Result<()> {
     let entries = match fs::read_dir(folder) {
         Ok(entries) => entries,
@@ -197,7 +201,8 @@ pub(crate) mod tests {
         let directory = tempfile::tempdir().unwrap();
         let directory = directory.path();
         begin(directory);
-        // A link to itself stands for all that the system refuses to open: no rights, too many open files.
+        // A symlink loop stands in for any file that the OS cannot open, for example for lack of permission
+        // or because too many files are open.
         let log = directory.join("log/0000000000000001.raftlog");
         fs::create_dir(log.parent().unwrap()).unwrap();
         symlink(&log, &log).unwrap();
@@ -205,16 +210,17 @@ pub(crate) mod tests {
         assert!(can_be_read_back(directory));
     }
 
-    /// Whether the kernel has the beginning of a file in memory.
+    /// Returns whether the beginning of a file is in the page cache.
     pub(crate) fn is_cached(path: &Path) -> bool {
         let ask = |path: &Path| {
             let file = File::open(path).unwrap();
             let before = read_from_disks();
             let read = preadv2(&file, &mut [IoSliceMut::new(&mut [0])], 0, ReadWriteFlags::NOWAIT);
-            // The question itself makes the kernel read the file, and a fast disk answers in time.
+            // The probe itself makes the kernel read the file, and a fast disk can finish in time for it. So
+            // also check whether the disk was read.
             (read, read_from_disks() != before)
         };
-        // The first time, the code that asks may be read from the disk, too.
+        // Warm up first, because on the first call the probing code itself may be paged in from the disk.
         let _ = ask(&std::env::current_exe().unwrap());
         let (read, was_read_from_disk) = ask(path);
         match read {
@@ -224,13 +230,15 @@ pub(crate) mod tests {
         }
     }
 
-    /// The line that says how many bytes this thread has read from disks, if the kernel counts them.
+    /// Returns the line of `/proc/thread-self/io` with the number of bytes that this thread has read from
+    /// disk, if the kernel counts them.
     fn read_from_disks() -> Option<String> {
         let counts = fs::read_to_string("/proc/thread-self/io").ok()?;
         counts.lines().find(|line| line.starts_with("read_bytes:")).map(str::to_owned)
     }
 
-    /// A directory on a disk, where the kernel can read again what it forgot. /tmp may be in memory.
+    /// Creates a temporary directory on a real disk, from which the kernel can reread evicted pages. /tmp may
+    /// be in memory.
     pub(crate) fn on_disk() -> tempfile::TempDir {
         tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap()
     }

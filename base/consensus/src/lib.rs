@@ -1,5 +1,6 @@
-//! The shell of a store's replicas: one thread that owns [`Replicas`](eggs_consensus_core::Replicas) on log files
-//! (raft-engine), state (sled) and snapshot files, and the streams to the other stores.
+//! The I/O layer around a store's replicas. One thread owns the [`Replicas`](eggs_consensus_core::Replicas),
+//! backed by log files (raft-engine), state (sled) and snapshot files. The crate also provides the streams to
+//! the other stores.
 //!
 //! ```text
 //! DIR/log/        raft-engine: the logs of all groups
@@ -10,12 +11,13 @@
 //! DIR/ballast     space that the store owns, and gives up when the disk is full
 //! ```
 //!
-//! [`spawn`] starts the thread, async code writes and reads through a [`Handle`], and [`Runner::stop`] ends
-//! the thread in order. A storage error stops it too, unless it is a full disk (CS-8). Every request then gets [`ConsensusError::Stopped`],
-//! and the process should exit: [`Handle::stopped`] tells when. [`peer_streams`] is what a port serves to the
-//! other stores.
+//! [`spawn`] starts the thread, async code writes and reads through a [`Handle`], and [`Runner::stop`] shuts
+//! the thread down cleanly. A storage error other than a full disk (CS-8) also stops the thread. Every
+//! request then fails with [`ConsensusError::Stopped`], and the process should exit; [`Handle::stopped`]
+//! waits for this. [`peer_streams`] creates the handler for the streams that other stores open to this one.
 //!
-//! Imports go one way, and `cargo xtask ci` checks that. Each line uses only itself and those below it:
+//! The modules are layered, and `cargo xtask ci` checks this. Modules may import only from their own line and
+//! the lines below it:
 //!
 //! ```text
 //! runner, handle, new_store, survivors     what services call
@@ -25,32 +27,40 @@
 //! ```
 //!
 //! Invariants:
-//! - **CS-1** A log that has lost or damaged what was acknowledged is not opened
+//! - **CS-1** A log in which acknowledged data is lost or damaged is not opened
 //!   ([`ConsensusError::Damaged`]), because such a replica may have forgotten its votes. A last record that
-//!   was cut by a crash is not damage.
-//! - **CS-2** Nothing of a stream between stores is used before its greeting was checked: version, cluster,
-//!   secret, that it is meant for this store, and that its sender has not just spoken from another address
-//!   (the sender may be a copy of a data directory).
-//! - **CS-3** A read is answered by a run that saw only groups that were confirmed after the read was
-//!   requested.
-//! - **CS-4** What peers and clients send is bounded where it waits. What does not fit is refused (`Busy`),
-//!   dropped (messages to peers), or not read from its stream (messages from peers).
-//! - **CS-5** A store whose groups have no other members sleeps until it gets a request, once its state is
-//!   written. In other stores, a thread that was stalled skips the ticks it missed.
-//!   For a while after an election or a late heartbeat, it also skips those at which the runtime that carries its messages is behind.
-//! - **CS-6** Log and snapshots are read from the kernel's cache only if everything that was written can still
-//!   be read back: same boot, same mount, and no write, sync or read that failed since.
-//! - **CS-7** Files are put aside only if they are damaged or, in the case of the state, cannot be read. They
-//!   stay if the system only refused something (no space, no rights, too many open files).
-//! - **CS-8** A store that meets a full disk, at a start or while it runs, gives up its ballast and opens again. If that leaves no
-//!   room for its log, it also removes its state and rebuilds it. It ends only if that does not help.
-//! - **CS-9** A state is removed to make room only after every byte of the log and of the snapshots was verified.
-//! - **CS-10** A view of a group keeps its rows, whatever is applied or written after it was taken.
-//! - **CS-11** Bulk writes are proposed only while few others are on their way, and their group's changes fit into memory.
-//! - **CS-12** While the crew reads, prepares or applies, the consensus thread does nothing else. Only one thread of the crew has the
-//!   writes of a group, in their order, and no read runs between the preparing of a write and its proposal.
+//!   was truncated by a crash does not count as damage.
+//! - **CS-2** No data from a stream between stores is used before the stream's greeting (handshake) has been
+//!   checked. The check covers the version, the cluster, the secret, that the stream is meant for this store,
+//!   and that its sender was not just seen at another address (the sender may be a copy of a data directory).
+//! - **CS-3** A read is answered by a run that accessed only groups whose leadership was confirmed after the
+//!   read was requested.
+//! - **CS-4** Every queue for data from peers and clients is bounded. Data that does not fit is rejected
+//!   (`Busy`), dropped (messages to peers), or not read from its stream (messages from peers).
+//! - **CS-5** Once its state is written, a store whose groups have no other members sleeps until it gets a
+//!   request. In other stores, a thread that was stalled skips the ticks it missed. For a while after an
+//!   election or a late heartbeat, it also skips ticks at which the runtime that carries its messages is
+//!   lagging.
+//! - **CS-6** The log and snapshots are read from the kernel's cache only if everything that was written can
+//!   still be read back. This requires the same boot, the same mount, and that no write, sync or read has
+//!   failed since.
+//! - **CS-7** Files are moved aside only if they are damaged or, in the case of the state, cannot be read.
+//!   They stay in place if the operating system merely rejected an operation (no space, no permission, too
+//!   many open files).
+//! - **CS-8** A store whose disk is full, at startup or while running, releases its ballast (reserved space)
+//!   and reopens. If that does not free enough space for its log, it also removes its state and rebuilds it.
+//!   It stops only if that does not help either.
+//! - **CS-9** A state is removed to free space only after every byte of the log and of the snapshots has been
+//!   verified.
+//! - **CS-10** The rows in a view of a group never change, regardless of what is applied or written after the
+//!   view was taken.
+//! - **CS-11** Bulk writes are proposed only while few other bulk writes are in flight, and their group's
+//!   changes fit into memory.
+//! - **CS-12** While the thread pool reads, prepares or applies, the consensus thread does nothing else. All
+//!   writes of a group are handled by one thread of the pool, in order, and no read runs between the
+//!   preparation of a write and its proposal.
 //!
-//! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
+//! Items added to this crate after 0.3.0 are internal, unless `client/api.txt` lists them.
 
 mod any_machine;
 mod cause;

@@ -1,10 +1,11 @@
-//! The raft logs in raft-engine: all that a turn writes takes one fdatasync, in one record or several ([`ahead`]).
+//! Stores the raft logs in raft-engine. All writes of a turn share one fdatasync, and go into one or more
+//! records ([`ahead`]).
 //!
-//! The last record carries the number of the write in a region of its own, so that a log that ends too early is
-//! noticed ([`written`]).
+//! The last record carries the write's sequence number in a dedicated region, so that a log that has lost its
+//! end is detected ([`written`]).
 //!
-//! raft-engine caches the last block that a thread has read, without regard to which log it is from. So a
-//! thread that reads a log must not read another one.
+//! raft-engine caches the last block that a thread has read, regardless of which log it came from. A thread
+//! that reads one log must therefore never read another.
 
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
@@ -39,21 +40,23 @@ mod parts;
 pub(crate) mod records;
 pub(crate) mod written;
 
-/// About how long the log may be: this, or `1 / LIMIT_SHARE` of a small file system.
+/// Approximate size limit of the log. On a small file system, the limit is `1 / LIMIT_SHARE` of its capacity
+/// instead.
 const LIMIT_BYTES: u64 = 256 << 20;
 const LIMIT_SHARE: u64 = 32;
-/// Files in a log of that length, unless their last writes make them longer. Space is given back in whole files.
+/// Number of files in a log that is at its size limit, unless their last writes make the files larger. Space
+/// is reclaimed in whole files.
 const FILES: u64 = 8;
-/// The keys in a group's region.
+/// Key of the raft hard state. This key and the next three are stored in each group's region.
 const HARD_STATE: &[u8] = b"hard";
-/// Store ids, 8 bytes each, little-endian.
+/// Key of the group's initial voters. The value is a list of store ids, 8 bytes each, little-endian.
 const FOUNDING: &[u8] = b"founding";
 const REMOVED: &[u8] = b"removed";
-/// Term and index, 8 bytes each, little-endian.
+/// Key of the group's floor. The value is a term and an index, 8 bytes each, little-endian.
 const FLOOR: &[u8] = b"floor";
-/// The region that belongs to no group; those of groups are far below.
+/// The region that stores the write sequence number. It belongs to no group: their region ids are far lower.
 const WRITES: u64 = 1 << 32;
-/// Its key: the number of the write, 8 bytes, little-endian.
+/// Key in the `WRITES` region. The value is the sequence number of the last write, 8 bytes, little-endian.
 const SEQUENCE: &[u8] = b"sequence";
 
 struct RaftEntry;
@@ -68,28 +71,30 @@ impl MessageExt for RaftEntry {
 
 pub(crate) struct LogFiles {
     labels: Labels,
-    /// Looked up once, as [`TurnMetrics`](crate::labels::TurnMetrics) are.
+    /// Number of log syncs. The counters are looked up only once, like
+    /// [`TurnMetrics`](crate::labels::TurnMetrics).
     fsyncs: Counter,
     logged_bytes: Counter,
     engine: Engine<LogDisk>,
     directory: PathBuf,
     log: PathBuf,
     written: Mutex<Written>,
-    /// Files with nothing that is needed ([`check`]).
+    /// Log files that contain nothing that is still needed ([`check`]).
     stale: Vec<PathBuf>,
     /// Bytes written since the log was opened.
     written_bytes: AtomicU64,
     pub(crate) limit: u64,
-    /// Set once a write found no room. raft-engine may have begun a file then, and would go on in the one before it.
+    /// Set once a write has failed because the disk is full. No further writes are allowed, because
+    /// raft-engine may have started a new file but would continue writing to the previous one.
     full: OnceLock<StorageError>,
 }
 
 impl LogFiles {
-    /// Opens `DIR/log`. `can_be_read_back`: what the last process wrote and did not sync is there. Otherwise
-    /// only the disk is trusted ([`last_run::can_be_read_back`]).
+    /// Opens `DIR/log`. If `can_be_read_back` is true, data that the previous process wrote but did not sync
+    /// is known to be intact. Otherwise only the disk is trusted ([`last_run::can_be_read_back`]).
     ///
     /// # Errors
-    /// `Damaged` if the log has lost what was acknowledged.
+    /// Returns `Damaged` if the log has lost acknowledged data.
     pub(crate) fn open(
         directory: &Path,
         labels: Labels,
@@ -99,7 +104,7 @@ impl LogFiles {
         let failed = |error: &dyn std::fmt::Display| {
             ConsensusError::Storage(format!("log in {}: {error}", log.display()))
         };
-        // This must come before anything is cut as the rest of a last write.
+        // Check the log before anything is truncated as the remains of a torn last write.
         let Checked { stale, end, torn } = check(directory, can_be_read_back)?;
         torn.map_or(Ok(()), check::Torn::cut)?;
         let dir = log.to_str().ok_or_else(|| failed(&"the path is not UTF-8"))?;
@@ -108,7 +113,8 @@ impl LogFiles {
         let config = Config {
             dir: dir.to_owned(),
             target_file_size: ReadableSize(limit / FILES),
-            // raft-engine counts files, not their bytes. So the caller of `purge` decides.
+            // raft-engine counts files, not their actual bytes. So the threshold is low, and the caller of
+            // `purge` decides when to purge.
             purge_threshold: ReadableSize(limit / FILES),
             // A torn last record was never acknowledged.
             recovery_mode: RecoveryMode::TolerateTailCorruption,
@@ -148,13 +154,14 @@ impl LogFiles {
         })
     }
 
-    /// Removes what earlier versions left behind. Call it once everything that was opened with the log was
-    /// found to fit it.
+    /// Removes stale files that earlier versions left behind. Call this only after everything that is opened
+    /// with the log has been found to be consistent with it.
     pub(crate) fn remove_stale(&self) -> Result<(), StorageError> {
         if self.stale.is_empty() {
             return Ok(());
         }
-        // A crash in between leaves a gap, which the mark allows until all of these files are gone.
+        // A crash partway through leaves a gap, so the mark keeps allowing gaps until all stale files are
+        // deleted.
         let removed = self.stale.iter().try_for_each(|path| match fs::remove_file(path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),
@@ -171,7 +178,7 @@ impl LogFiles {
         self.written_bytes.load(Ordering::Relaxed)
     }
 
-    /// The length of the files that it appends to, and of all its files.
+    /// Returns the total size of the append files, and the total size of all log files.
     pub(crate) fn bytes(&self) -> (u64, u64) {
         fs::read_dir(&self.log).into_iter().flatten().flatten().fold((0, 0), |(appended, all), file| {
             let bytes = file.metadata().map_or(0, |metadata| metadata.len());
@@ -180,26 +187,30 @@ impl LogFiles {
         })
     }
 
-    /// Gives back the space of old entries that are no longer needed, or of `all` of them: then the others are moved to a new
-    /// file. Slow, so not for the consensus thread.
+    /// Reclaims the space of old entries that are no longer needed. If `all` is true, reclaims the space of
+    /// all unneeded entries, by rewriting the remaining entries to a new file. This is slow, so it must not
+    /// run on the consensus thread.
     pub(crate) fn purge(&self, all: bool) -> Result<(), StorageError> {
         self.has_room()?;
         if all {
             let (manager, (_, last)) = (self.engine.purge_manager(), self.engine.file_span(LogQueue::Append));
-            // The first step begins a new file. No write may be under way, because its entries would be missed.
+            // The first step starts a new file. No write may be in progress, because its entries would be
+            // missed.
             let written = self.written.lock();
             self.must(|| manager.must_rewrite_append_queue(None, Some(1)))?;
             drop(written);
-            // The number of the last write must stay in a file that is appended to.
+            // Write an empty batch, because the sequence number of the last write must stay in an append
+            // file.
             self.write(Vec::new())?;
             self.must(|| manager.must_rewrite_append_queue(Some(last), None))?;
             self.must(|| manager.must_rewrite_rewrite_queue())?;
         } else {
-            // This returns the groups that should be cut. Those for which it is worth it were cut already.
-            // raft-engine moves what is left of the others once it has named them nine times.
+            // Ignore the returned list of groups that should be truncated, because the groups for which that
+            // is worthwhile have been truncated already. raft-engine rewrites the remaining entries of the
+            // other groups once it has reported them nine times.
             self.engine.purge_expired_files().map_err(|error| self.write_failed(error))?;
         }
-        // Only this function changes it.
+        // Only this function changes `end.moved`, so the lock need not be held while the files are read.
         let before = self.written.lock().mark().end.moved;
         let moved = check::moved(&self.log, before).map_err(|error| self.io_failed(&error))?;
         if moved != before {
@@ -207,19 +218,19 @@ impl LogFiles {
             let mark = written.mark();
             let saved = written.save(Mark { end: End { moved, ..mark.end }, ..mark });
             drop(written);
-            // After a power cut, only the mark shows whether these entries are missing, so it is synced.
-            // Writes of the log do not wait for that.
+            // Sync the mark, because after a power loss only the mark shows whether the rewritten entries are
+            // missing. Log writes do not wait for this sync.
             saved.and_then(|file| file.sync_data()).map_err(|error| self.io_failed(&error))?;
         }
         Ok(())
     }
 
-    /// For functions of raft-engine that panic where others return an error.
+    /// Runs a raft-engine function that panics on failure, and converts a panic into an error.
     fn must(&self, work: impl FnOnce()) -> Result<(), StorageError> {
         catch_panic(AssertUnwindSafe(work)).map_err(|why| self.write_failed(Error::Other(why.into())))
     }
 
-    /// Fails once a write has found no room: the log must be opened again.
+    /// Fails if an earlier write found the disk full, in which case the log must be reopened.
     pub(crate) fn has_room(&self) -> Result<(), StorageError> {
         self.full.get().cloned().map_or(Ok(()), Err)
     }
@@ -228,7 +239,7 @@ impl LogFiles {
         self.engine.get_message(region, HARD_STATE).map_err(failed)
     }
 
-    /// Makes the next start trust only the disk.
+    /// Converts a write error, and records the failure so that the next start trusts only the disk.
     fn write_failed(&self, error: Error) -> StorageError {
         last_run::write_failed(&self.directory);
         let error = failed(error);
@@ -241,14 +252,15 @@ impl LogFiles {
     }
 }
 
-/// What the files of a whole log have.
+/// The result of checking the files of an intact log.
 struct Checked {
     stale: Vec<PathBuf>,
     end: End,
     torn: Option<check::Torn>,
 }
 
-/// Whether the log of a stopped store has lost what was acknowledged, so that no start accepts it. Reads all of it, and changes none of it.
+/// Returns whether the log of a stopped store has lost acknowledged data, so that the store would not start.
+/// Reads the whole log without modifying it.
 pub fn is_log_damaged(directory: &Path) -> bool {
     matches!(check(directory, true), Err(ConsensusError::Damaged(_)))
 }
@@ -262,7 +274,7 @@ fn check(directory: &Path, can_be_read_back: bool) -> Result<Checked, ConsensusE
         disk::forget_cached(&log).map_err(failed)?;
     }
     let (end, torn) = check::verify(directory, &stale).inspect_err(|error| {
-        // The next start must not trust what could not be read.
+        // After a read error, the next start must not trust the page cache.
         if matches!(error, ConsensusError::Storage(why) if !is_refusal(why)) {
             last_run::write_failed(directory);
         }
@@ -277,7 +289,7 @@ fn lost(log: &Path, error: &StorageError) -> ConsensusError {
     ConsensusError::Damaged(format!("log in {}: {error}", log.display()))
 }
 
-/// `Damaged` if the log knows nothing of a region that `stale` files name.
+/// Fails with `Damaged` if the `stale` files mention a region that is missing from the log.
 fn no_group_is_lost(log: &Path, regions: &[u64], stale: &[PathBuf]) -> Result<(), ConsensusError> {
     match log_loss::lost_group(check::regions(stale), regions) {
         None => Ok(()),
@@ -292,7 +304,7 @@ fn no_group_is_lost(log: &Path, regions: &[u64], stale: &[PathBuf]) -> Result<()
     }
 }
 
-/// raft-engine's region 0 is reserved.
+/// Returns the raft-engine region of a group. Region 0 is reserved by raft-engine.
 fn region(group: GroupId) -> u64 {
     u64::from(group.0) + 1
 }
@@ -382,13 +394,14 @@ impl LogStore for LogFiles {
             Ok(entries)
         };
         let entries = match read() {
-            // raft-engine looks up where entries are, and then reads there. In between, a purge may have
-            // moved them and removed that file.
+            // Retry once: raft-engine first looks up where the entries are and then reads them, and a purge
+            // may have moved them and removed their file in between.
             Err(Error::Corruption(_)) => read(),
             entries => entries,
         };
         entries.map_err(|error| {
-            // Raft asked for these entries, and may end the process with a message that hides this error.
+            // Log the error here, because raft requested these entries and may abort the process with a
+            // message that hides it.
             tracing::error!(host = self.labels.kind, %group, low, high, %error, "entries of the log cannot be read");
             failed(error)
         })
@@ -405,12 +418,12 @@ impl LogStore for LogFiles {
     }
 
     fn write(&self, mut writes: Vec<LogWrite>) -> Result<(), StorageError> {
-        // Held for all records, because `purge` relies on waiting for them.
+        // Hold the lock while writing all records, because `purge` uses it to wait for them.
         let mut written = self.written.lock();
         self.has_room()?;
         let ahead = self.write_ahead(&mut writes)?;
         let mut batch = LogBatch::with_capacity(2 * writes.len() + 1);
-        // For groups that occur more than once.
+        // The latest hard state in this batch for each region, for groups that occur more than once.
         let mut hards: BTreeMap<u64, HardState> = BTreeMap::new();
         for write in writes {
             let region = region(write.group);
@@ -422,7 +435,7 @@ impl LogStore for LogFiles {
                         before.map_or_else(|| self.hard(region), |hard| Ok(Some(hard)))?.unwrap_or_default(),
                     );
                 }
-                // This clears the whole region, but not what follows in the batch.
+                // `Clean` clears the whole region, but does not affect later items in the batch.
                 batch.add_command(region, Command::Clean);
                 match change {
                     LogChange::Found(founding) => {
@@ -460,7 +473,7 @@ impl LogStore for LogFiles {
     fn truncate(&self, group: GroupId, first: u64) -> Result<(), StorageError> {
         let _written = self.written.lock();
         self.has_room()?;
-        // Not `compact_to`, which hides errors.
+        // Avoid `compact_to`, which hides errors.
         let mut batch = LogBatch::default();
         if self.engine.first_index(region(group)).is_some() {
             batch.add_command(region(group), Command::Compact { index: first });

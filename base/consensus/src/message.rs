@@ -10,14 +10,14 @@ use crate::error::ConsensusError;
 use crate::reads::Reading;
 use crate::views::Views;
 
-/// The answer to a write.
+/// The result of a write.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Applied {
-    /// The machine's reply; for a repeated command, the first one.
+    /// The state machine's reply. A retried command gets the reply to its first attempt.
     Reply(Bytes),
-    /// What `prepare` returned as an error; nothing was logged.
+    /// The error that `prepare` returned. Nothing was logged.
     Refused(Bytes),
-    /// The session has moved on to a later sequence.
+    /// The session has already advanced to a later sequence number.
     Stale,
 }
 
@@ -26,12 +26,12 @@ pub(crate) type LocalRead = Box<dyn FnOnce(&Views<'_>, Time) + Send>;
 pub(crate) type WriteAnswer = oneshot::Sender<Result<Applied, ConsensusError>>;
 pub(crate) type LogReader = oneshot::Sender<Result<pb::ReadLogReply, ConsensusError>>;
 
-/// The request of a client that a write is made for.
+/// Identifies the client request on whose behalf a write is made.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Call {
     pub session: SessionId,
     pub sequence: u64,
-    /// The entry has the session, so the group remembers the reply.
+    /// Whether the log entry includes the session, so that the group remembers the reply.
     pub is_remembered: bool,
 }
 
@@ -53,7 +53,7 @@ pub(crate) enum Message {
 }
 
 impl Message {
-    /// The group that must serve before the request can be answered.
+    /// Returns the group that must have started before the request can be answered.
     pub(crate) fn group(&self) -> Option<GroupId> {
         match self {
             Message::Write(write) => Some(write.group),
@@ -62,7 +62,8 @@ impl Message {
         }
     }
 
-    /// Whether its group should start before others. Long reads are mostly those of janitors, who ask all groups.
+    /// Returns whether the request's group should be started before other groups. Long reads are not urgent,
+    /// because most come from janitors, which query all groups.
     pub(crate) fn is_urgent(&self) -> bool {
         !matches!(self, Message::Read { is_urgent: false, .. })
     }

@@ -1,6 +1,7 @@
-//! Writes the files of a store that has never run: each group gets one snapshot, in which this store is the only voter.
+//! Creates the files of a store that has never run. Each group gets one snapshot, in which this store is the
+//! only voter.
 //!
-//! It writes no state. The first start builds that from the snapshots.
+//! No state is written here. The store builds its state from the snapshots when it first starts.
 
 use eggs_consensus_core::eraftpb::HardState;
 use eggs_consensus_core::taking::PAGE_ROWS;
@@ -20,22 +21,23 @@ use crate::open::{Options, failed};
 use crate::snapshot_files::SnapshotFiles;
 use crate::space::Space;
 
-/// The index and term of every snapshot. They are after those of a founding, so no reader takes the log for the group's whole history.
+/// The index and term of every snapshot. Both are higher than in a newly founded group, so that no reader
+/// mistakes the log for the group's whole history.
 const INDEX: u64 = 2;
 const TERM: u64 = 2;
 
-/// A store that is being written. Threads may share it.
+/// A store that is being created. Can be shared between threads.
 pub struct NewStore {
     options: Options,
     files: Mutex<SnapshotFiles>,
     added: Mutex<Vec<GroupId>>,
 }
 
-/// The rows that a group has got.
+/// A summary of the rows that were added to a group.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct AddedRows {
     pub hash: StateHash,
-    /// Of all keys and values.
+    /// Total size of all keys and values.
     pub bytes: u64,
 }
 
@@ -46,10 +48,10 @@ impl std::fmt::Debug for NewStore {
 }
 
 impl NewStore {
-    /// Begins a store in a directory that has none.
+    /// Starts creating a store in a directory that does not contain one.
     ///
     /// # Errors
-    /// If the directory cannot be written.
+    /// Fails if the directory cannot be written.
     pub fn begin(options: Options) -> Result<NewStore, ConsensusError> {
         let directory = &options.directory;
         let files =
@@ -57,10 +59,10 @@ impl NewStore {
         Ok(NewStore { options, files: Mutex::new(files), added: Mutex::default() })
     }
 
-    /// Makes the rows of `table` the state of a group. It holds one page of them at a time.
+    /// Adds a group whose state is the rows of `table`. Keeps only one page of rows in memory at a time.
     ///
     /// # Errors
-    /// If the table cannot be read, or the snapshot cannot be written.
+    /// Fails if the table cannot be read, or the snapshot cannot be written.
     pub fn add(&self, group: GroupId, table: &dyn Table) -> Result<AddedRows, ConsensusError> {
         let added = self.write_snapshot(group, table).map_err(failed)?;
         self.added.lock().push(group);

@@ -25,17 +25,18 @@ use crate::state_files;
 use crate::views::{Kept, Look};
 use crate::workers::{self, Wake};
 
-/// The groups of a store with fewer bytes of snapshots and log are checked within about a second.
+/// Maximum total size of the snapshots and log of a small store. All groups of such a store are checked
+/// within about a second.
 const SMALL_STORE_BYTES: u64 = 64 << 20;
-/// The pause between looks at the workers, while a start waits for them.
+/// Interval at which startup polls the workers while it waits for them.
 const WORKERS_PAUSE: Duration = Duration::from_micros(500);
-/// See [`suspect`].
+/// Name of the marker file that [`suspect`] creates.
 const SUSPECT: &str = "state.suspect";
 
 pub(crate) type FileReplicas = Replicas<AnyMachine, LogFiles, SledState, SnapshotFiles>;
-/// The replicas of a store, and the roles that their groups got while they were opened.
+/// The replicas of a store, and the roles that their groups acquired while they were being opened.
 pub(crate) type Opened = (FileReplicas, Vec<(GroupId, Role)>);
-/// The machine of a group, or `None` if this store never has such groups.
+/// Creates the state machine for a group, or returns `None` if this store never hosts groups of that kind.
 pub(crate) type MachineOf = Arc<Mutex<dyn Fn(GroupId) -> Option<AnyMachine> + Send>>;
 
 impl Look for FileReplicas {
@@ -61,14 +62,14 @@ impl Look for FileReplicas {
 pub struct Options {
     /// The kind of the store, for the thread's name and the metrics' labels: "shard", "crossdir", "shuckle".
     pub name: &'static str,
-    /// An existing directory that belongs to this process.
+    /// An existing directory that only this process uses.
     pub directory: PathBuf,
     /// The id of the directory and of its replicas.
     pub store: StoreId,
-    /// Whether a leader may answer reads without asking the others while it holds a lease. All stores of a
-    /// group must agree on this.
+    /// Whether a leader that holds a lease may answer reads without contacting the other replicas. All stores
+    /// of a group must agree on this.
     pub lease: bool,
-    /// Bytes of snapshots sent per second, to all stores together.
+    /// Rate limit for sending snapshots, shared by all destination stores.
     pub snapshot_bytes_per_second: u64,
 }
 
@@ -76,7 +77,7 @@ pub(crate) fn machine(machine_of: &MachineOf, group: GroupId) -> Option<AnyMachi
     machine_of.lock()(group)
 }
 
-/// What every opening of a store needs.
+/// Everything that is needed to open or reopen a store.
 pub(crate) struct Opener {
     pub(crate) options: Options,
     pub(crate) machine_of: MachineOf,
@@ -85,8 +86,9 @@ pub(crate) struct Opener {
 }
 
 impl Opener {
-    /// Opens the log and the snapshots. The groups of a small store serve when this returns, and those of a large one start in its
-    /// turns. `rebuild`: the state is removed and rebuilt, to make room.
+    /// Opens the log and the snapshots. The groups of a small store are ready to serve when this returns,
+    /// while the groups of a large store start during its turns. If `rebuild` is true, the state is removed
+    /// and rebuilt to free disk space.
     pub(crate) fn open(&self, rebuild: bool) -> Result<Opened, ConsensusError> {
         let directory = &self.options.directory;
         let space = &self.space;
@@ -98,7 +100,8 @@ impl Opener {
             last_run::write_failed(directory);
             opened = self.open_stores(false, rebuild || !space.look().has_room(0, true));
         }
-        // Workers deal with damage of a group or a database. This is damage of the directory itself.
+        // The workers handle damage to a single group or database, so an error here means that the state
+        // directory itself is damaged.
         if let Err(error) = &opened
             && error.is_of_state()
             && !is_refusal(&error.to_string())
@@ -110,22 +113,23 @@ impl Opener {
         }
         match &opened {
             Ok(_) => last_run::begin(directory),
-            // The next start continues where this one was refused.
+            // The OS rejected an operation but nothing is damaged, so the next start can continue from here.
             Err(error) if is_refusal(&error.to_string()) => {}
             Err(_) => last_run::write_failed(directory),
         }
         opened.map_err(failed)
     }
 
-    /// `readable`: everything that was written before can be read back ([`last_run`]).
+    /// Opens the log, the snapshots and the state. `readable` is true if everything written earlier can be
+    /// read back ([`last_run`]).
     fn open_stores(&self, readable: bool, rebuild: bool) -> Result<Opened, StorageError> {
         let Options { name, ref directory, store, lease, snapshot_bytes_per_second } = self.options;
         let seed = getrandom::u64().map_err(|error| StorageError::new(format!("no entropy: {error}")))?;
         if !readable {
             last_run::read_from_disk(directory)?;
         }
-        // The truth is opened first, and on its own: a problem with it must never touch the state, which may be
-        // all that is left of what the truth has lost.
+        // Open the log and the snapshots, which are the source of truth, first and separately. A problem with
+        // them must never affect the state, which may be the only remaining copy of what they have lost.
         let log =
             LogFiles::open(directory, Labels::new(name, store), readable).map_err(|error| match error {
                 ConsensusError::Damaged(why) => StorageError::damaged(why),
@@ -158,7 +162,7 @@ impl Opener {
     }
 }
 
-/// Runs turns until all groups serve. Returns the roles that they got.
+/// Runs turns until all groups have started. Returns the roles that they acquired.
 fn start_all(replicas: &mut FileReplicas) -> Result<Vec<(GroupId, Role)>, StorageError> {
     let mut roles = Vec::new();
     while replicas.starting() > 0 || replicas.has_entries() {
@@ -166,14 +170,14 @@ fn start_all(replicas: &mut FileReplicas) -> Result<Vec<(GroupId, Role)>, Storag
         if !replicas.has_work() || replicas.awaits_snapshots() {
             std::thread::sleep(WORKERS_PAUSE);
         }
-        // There are no streams yet, so nothing is sent. Raft repeats what is lost.
+        // There are no streams yet, so outgoing messages are discarded. Raft resends lost messages.
         let turn = replicas.turn(Now { wall: wall(), ..Now::default() }, &mut |_, _| {})?;
         roles.extend(turn.roles);
     }
     Ok(roles)
 }
 
-/// Removes the files that were kept until all groups were found to be whole without them.
+/// Removes the obsolete files that were kept until all groups had been verified to be complete without them.
 pub(crate) fn finish_start(replicas: &FileReplicas, directory: &Path, name: &str) {
     if !replicas.rebuilt().is_empty() {
         tracing::warn!(
@@ -186,7 +190,7 @@ pub(crate) fn finish_start(replicas: &FileReplicas, directory: &Path, name: &str
     if let Err(error) = replicas.log().remove_stale() {
         tracing::warn!(host = name, %error, "files of the log that are not needed cannot be removed: the next start tries again");
     }
-    // To free a large file takes seconds.
+    // Remove the old state in the background, because deleting a large file takes seconds.
     let directory = directory.to_owned();
     let remove = move || match state_files::remove_former_layout(&directory) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
@@ -197,14 +201,15 @@ pub(crate) fn finish_start(replicas: &FileReplicas, directory: &Path, name: &str
     let _ = workers::UPKEEP.run(remove);
 }
 
-/// Makes the next start wait for all groups. So it finds a damaged log or snapshot before it serves, and can put the store aside.
+/// Makes the next start wait for all groups to be checked. That start then detects a damaged log or snapshot
+/// before it serves requests, and can move the store aside.
 pub(crate) fn suspect(directory: &Path) {
     if let Err(error) = std::fs::write(directory.join(SUSPECT), "") {
         tracing::warn!(path = %directory.join(SUSPECT).display(), %error, "cannot be written");
     }
 }
 
-/// Removes the state, if every group has a whole snapshot that its log continues (CS-9).
+/// Removes the state, but only if every group has an intact snapshot from which its log continues (CS-9).
 fn remove_state(directory: &Path, log: &LogFiles, snapshots: &SnapshotFiles) -> Result<(), StorageError> {
     for group in log.groups()? {
         let Some(log) = log.load(group)?.filter(|log| !log.removed) else { continue };
@@ -224,7 +229,7 @@ pub(crate) fn failed(error: StorageError) -> ConsensusError {
     if error.is_damage() { ConsensusError::Damaged(what) } else { ConsensusError::Storage(what) }
 }
 
-/// Sets the process's clock no earlier than that of any group.
+/// Advances the process's clock so that it is not behind the clock of any group.
 pub(crate) fn raise_clock(replicas: &FileReplicas, shared: &Shared) -> Result<(), ConsensusError> {
     for view in replicas.groups().filter_map(|id| replicas.local_view(id)) {
         let time = group::clock(view).map_err(|error| ConsensusError::Storage(error.to_string()))?;

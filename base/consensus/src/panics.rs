@@ -1,4 +1,5 @@
-//! Catches the panics with which sled and raft-engine report damaged files, and notes all others for the next start.
+//! Catches the panics with which sled and raft-engine report damaged files, and records all other panics for
+//! the next start.
 
 use std::cell::Cell;
 use std::panic::UnwindSafe;
@@ -8,8 +9,8 @@ use crate::last_run;
 
 thread_local!(static SILENT: Cell<bool> = const { Cell::new(false) });
 
-/// Runs `f`, and catches its panics without reporting them, because the process's panic hook may end the
-/// process. Panics of other threads are reported as usual. The error is the panic's message, in one line.
+/// Runs `f` and catches its panics without invoking the process's panic hook, which may abort the process.
+/// Panics in other threads are reported as usual. The error is the panic message, on one line.
 pub(crate) fn catch_panic<R>(f: impl FnOnce() -> R + UnwindSafe) -> Result<R, String> {
     hook_panics();
     SILENT.set(true);
@@ -22,8 +23,8 @@ pub(crate) fn catch_panic<R>(f: impl FnOnce() -> R + UnwindSafe) -> Result<R, St
     })
 }
 
-/// After a panic that is not caught here, the next start verifies the files: the thread may have panicked
-/// because they are wrong, and would do so again.
+/// Installs a panic hook that makes the next start verify the files after any panic that this module does not
+/// catch. The thread may have panicked because the files are corrupt, and would otherwise panic again.
 pub(crate) fn hook_panics() {
     static HOOKED: Once = Once::new();
     HOOKED.call_once(|| {
@@ -46,7 +47,7 @@ mod tests {
     #[test]
     fn only_panics_that_are_caught_are_silent() {
         static SEEN: Mutex<Vec<String>> = Mutex::new(Vec::new());
-        // Other tests set the hook.
+        // Run in a separate process, because other tests also set the panic hook.
         if eggs_testkit::passed_alone() {
             return;
         }

@@ -1,7 +1,7 @@
-//! Converts messages between stores to and from the bytes on the wire.
+//! Encodes and decodes the messages between stores.
 //!
-//! Raft's messages travel as bytes of their own. Nothing of them is decoded before their sender is known to
-//! belong to the cluster, because the decoder of protobuf 2 does not bound its recursion.
+//! Raft messages are embedded as opaque bytes. They are not decoded until their sender is known to belong to
+//! the cluster, because the decoder of protobuf 2 does not limit its recursion depth.
 
 use bytes::Bytes;
 use eggs_consensus_core::eraftpb;
@@ -10,15 +10,16 @@ use eggs_machine::hash::StateHash;
 use eggs_proto::{StoreId, pb};
 use protobuf::Message as _;
 
-/// A piece of a snapshot has at most 256 KiB, so anything longer than this is malformed.
+/// Maximum accepted size of a snapshot piece. Real pieces have at most 256 KiB, so anything longer than this
+/// is malformed.
 const PIECE_BYTES_MAX: usize = 1 << 20;
 
-/// The bytes are not a message of an honest store.
+/// The error for bytes that a correctly working store would not have sent.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("malformed: {0}")]
 pub(crate) struct Malformed(&'static str);
 
-/// About how many bytes a message has on the wire.
+/// Returns the approximate size of a message on the wire.
 pub(crate) fn cost(message: &PeerMessage) -> usize {
     match message {
         PeerMessage::Raft(message) => {
@@ -30,8 +31,8 @@ pub(crate) fn cost(message: &PeerMessage) -> usize {
     }
 }
 
-/// `None` if raft's encoder refuses the message. It does so only for missing required fields, and raft has
-/// none.
+/// Encodes a message. Returns `None` if raft's encoder rejects it, which happens only for missing required
+/// fields, and raft has no required fields.
 pub(crate) fn encode(group: GroupId, message: PeerMessage) -> Option<pb::PeerMessage> {
     use pb::peer_message::Body;
     let body = match message {
@@ -49,7 +50,7 @@ pub(crate) fn encode(group: GroupId, message: PeerMessage) -> Option<pb::PeerMes
     Some(pb::PeerMessage { group: u32::from(group.0), body: Some(body) })
 }
 
-/// Decodes a batch from a store that has shown that it is `from`.
+/// Decodes a batch from a store that has already been authenticated as `from`.
 pub(crate) fn decode_batch(from: StoreId, to: StoreId, batch: pb::PeerBatch) -> Result<PeerBatch, Malformed> {
     let messages = batch.messages.into_iter().map(|message| decode(from, to, message));
     Ok(PeerBatch {

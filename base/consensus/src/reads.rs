@@ -1,5 +1,5 @@
-//! Reads of the replicas, and the callers that wait for them. When they are answered is decided by
-//! [`Reads`](eggs_consensus_core::reads::Reads).
+//! Pending reads of the replicas, and the callers that wait for them.
+//! [`Reads`](eggs_consensus_core::reads::Reads) decides when they are answered.
 
 use eggs_proto::Time;
 use tokio::sync::oneshot;
@@ -7,15 +7,15 @@ use tokio::sync::oneshot;
 use crate::error::ConsensusError;
 use crate::views::Views;
 
-/// Reads that wait to be confirmed; further ones are answered `Busy`.
+/// Maximum number of reads that wait for confirmation. Further reads get `Busy`.
 pub(crate) const READS_MAX: usize = 16_384;
 
 /// A read, and the caller that waits for its answer.
 pub(crate) trait Reading: Send {
     fn run(&mut self, views: &Views<'_>, now: Time);
-    /// Whether its caller still waits.
+    /// Returns whether the caller is still waiting for the result.
     fn is_awaited(&self) -> bool;
-    /// Answers with the result of the last run, or with the error.
+    /// Sends the caller the result of the last run, or the error.
     fn finish(self: Box<Self>, result: Result<(), ConsensusError>);
 }
 

@@ -23,9 +23,10 @@ use crate::open::{MachineOf, Opened, Opener, Options, machine, raise_clock, susp
 use crate::shared::Shared;
 use crate::space::Space;
 
-/// A store whose disk is full again this soon after it was opened again rebuilds its state. If it has just done that, it ends.
+/// If the disk is full again within this time after the store was reopened, the store rebuilds its state. If
+/// it has just rebuilt its state, it stops instead.
 const REOPEN_INTERVAL: Duration = Duration::from_secs(5);
-/// A store whose state is damaged again this soon after it was rebuilt ends.
+/// If the state is damaged again within this time after it was rebuilt, the store stops.
 const HEAL_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Owns the consensus thread.
@@ -40,16 +41,16 @@ impl fmt::Debug for Runner {
     }
 }
 
-/// Opens the groups in the directory, and runs them in a thread of their own. Those of a large store start after this has returned
-/// ([`Handle::unchecked`]), and requests wait for them.
+/// Opens the groups in the directory, and runs them in a dedicated thread. The groups of a large store start
+/// only after this function has returned ([`Handle::unchecked`]), and requests wait for them.
 ///
-/// `machine_of` makes the machine of a group, or returns `None` if this store never has such groups.
-/// `on_event` is called on that thread, so it must not block. Must be called within a tokio runtime, on which
-/// the streams to other stores run.
+/// `machine_of` creates the state machine for a group, or returns `None` if this store never hosts groups of
+/// that kind. `on_event` is called on the consensus thread, so it must not block. Must be called within a
+/// tokio runtime, on which the streams to other stores will run.
 ///
 /// # Errors
-/// If the files cannot be opened, or hold something that cannot be rebuilt; `Damaged` if they have lost what
-/// was acknowledged.
+/// Fails if the files cannot be opened, or contain something that cannot be rebuilt. Returns `Damaged` if
+/// they have lost acknowledged data.
 pub fn spawn<M>(
     options: &Options,
     machine_of: impl Fn(GroupId) -> Option<M> + Send + 'static,
@@ -106,7 +107,7 @@ fn spawn_any(
     ))
 }
 
-/// What the consensus thread does.
+/// The main loop of the consensus thread.
 fn run(
     mut event_loop: Box<EventLoop>,
     idle: &IdleState,
@@ -161,14 +162,15 @@ fn run(
         soon_until = Instant::now() + REOPEN_INTERVAL;
     };
     let worked = worked.inspect_err(distrust);
-    // Closing writes the changes of all groups, which may take long.
+    // Stop the liveness monitoring first, because closing writes the changes of all groups, which may take a
+    // long time.
     drop(pulse);
     event_loop.end();
     worked.and_then(|()| event_loop.close().inspect_err(distrust))
 }
 
-/// Opens in a thread that reads no other log ([`log_files`](crate::log_files)), because the caller's thread
-/// may open many.
+/// Opens the store in a fresh thread. A thread must read only one log ([`log_files`](crate::log_files)), and
+/// the caller's thread may open many stores.
 fn open_apart(opener: &Opener, rebuild: bool) -> Result<Opened, ConsensusError> {
     std::thread::scope(|scope| {
         let opening = std::thread::Builder::new()
@@ -184,7 +186,8 @@ fn no_thread(error: io::Error) -> ConsensusError {
     ConsensusError::Storage(format!("cannot start a thread: {error}"))
 }
 
-/// Makes sure that no caller waits for the thread, however it ends.
+/// A drop guard that ensures that no caller is left waiting for the consensus thread, however the thread
+/// exits.
 struct CloseAtEnd(Arc<Shared>);
 
 impl Drop for CloseAtEnd {
@@ -195,8 +198,9 @@ impl Drop for CloseAtEnd {
 }
 
 impl Runner {
-    /// Lets others take over what is led here, finishes what was accepted, makes the state durable, and joins
-    /// the thread. Blocks until that is done; without a quorum, the first two take a second.
+    /// Hands the groups that this store leads over to other stores, finishes the accepted requests, makes the
+    /// state durable, and joins the thread. Blocks until that is done. Without a quorum, the first two steps
+    /// take a second.
     pub fn stop(mut self) {
         self.join();
     }

@@ -1,4 +1,4 @@
-//! What several threads of a store share: the leaders of groups, the addresses of stores, and the clock.
+//! State shared between the threads of a store: group leaders, store addresses, and the clock.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,11 +17,12 @@ use crate::clock::SharedClock;
 use crate::inbox::{Inbox, Notices};
 use crate::labels::Labels;
 
-/// An unchanged map is passed to the host again at most this often, because a replica may exist now that did
-/// not before.
+/// Minimum interval at which an unchanged cluster map is passed to the consensus thread again. It is repeated
+/// because a replica may have been created since.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(20);
 
-/// The cluster of a store, and the secret by which its stores know one another.
+/// The cluster that a store belongs to, and the secret with which the cluster's stores authenticate each
+/// other.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Joined {
     pub(crate) cluster: ClusterId,
@@ -33,35 +34,36 @@ type Knows = Box<dyn Fn(GroupId) -> bool + Send>;
 pub(crate) struct Shared {
     pub(crate) name: &'static str,
     pub(crate) store: StoreId,
-    /// Of its metrics.
+    /// The labels of the store's metrics.
     pub(crate) labels: Labels,
     pub(crate) clock: SharedClock,
     pub(crate) inbox: Inbox,
-    /// The consensus thread has ended, or is about to.
+    /// Cancelled when the consensus thread has exited or is about to exit.
     pub(crate) stopped: CancellationToken,
     pub(crate) joined: watch::Sender<Option<Joined>>,
-    /// Addresses by store. Code that waits for a change of one gets the changes of all.
+    /// The address of each store. A subscriber that watches one address is notified of changes to any
+    /// address.
     pub(crate) addresses: watch::Sender<Arc<BTreeMap<StoreId, String>>>,
     started: Instant,
-    /// When each of the other stores last spoke to this one.
+    /// When a message was last received from each of the other stores.
     heard: Mutex<BTreeMap<StoreId, Instant>>,
-    /// The address that each of them gave in its greeting.
+    /// The address that each other store reported in its greeting.
     greeted: Mutex<BTreeMap<StoreId, String>>,
     leaders: RwLock<Leaders>,
     clock_offset: AtomicI64,
-    /// Groups that do not serve yet.
+    /// Number of groups that are still starting.
     unchecked: AtomicUsize,
     unheard: Mutex<Vec<StoreId>>,
-    /// Whether a group like this one can be on this store.
+    /// Returns whether this store can host the given group.
     knows: Mutex<Knows>,
     followed: Mutex<Followed>,
 }
 
 #[derive(Default)]
 struct Leaders {
-    /// The leaders of the groups here, as their replicas know them.
+    /// The leader of each group on this store, according to the local replica.
     here: BTreeMap<GroupId, Option<StoreId>>,
-    /// The leaders of all groups, as the map names them.
+    /// The leader of every group, according to the cluster map.
     told: BTreeMap<GroupId, StoreId>,
 }
 
@@ -96,7 +98,7 @@ impl Shared {
         }
     }
 
-    /// Makes the consensus thread look for work.
+    /// Wakes the consensus thread to check for work.
     pub(crate) fn wake(&self) {
         self.inbox.tell(|notices| notices.work = true);
     }
@@ -105,7 +107,7 @@ impl Shared {
         self.unchecked.load(Ordering::Relaxed)
     }
 
-    /// Returns the number before.
+    /// Sets the number of groups that are still starting, and returns the previous number.
     pub(crate) fn set_unchecked(&self, groups: usize) -> usize {
         self.unchecked.swap(groups, Ordering::Relaxed)
     }
@@ -124,7 +126,7 @@ impl Shared {
         }
     }
 
-    /// A peer has just spoken.
+    /// Records that a message was just received from `store`.
     pub(crate) fn hear(&self, store: StoreId) {
         self.heard.lock().insert(store, Instant::now());
     }
@@ -133,18 +135,19 @@ impl Shared {
         self.unheard.lock()
     }
 
-    /// Where a store is, if it is not yet believed to be at `address`. It spoke from elsewhere less than
-    /// [`STALE_AFTER`] ago, so what is at `address` may be a copy of its data directory. A store that has not
-    /// spoken since the start has as much time to do so.
+    /// Returns the known address of `store` if it differs from `address` and the store was last seen there
+    /// less than [`STALE_AFTER`] ago. In that case, the process at `address` may be running on a copy of the
+    /// store's data directory. For a store that has not been seen since startup, the time counts from
+    /// startup.
     pub(crate) fn elsewhere(&self, store: StoreId, address: &str) -> Option<String> {
         let known = self.address(store).filter(|known| known != address)?;
         let heard = self.heard.lock().get(&store).copied().unwrap_or(self.started);
         (heard.elapsed() < STALE_AFTER).then_some(known)
     }
 
-    /// A peer says where it is. Only replicas of the registry believe it, because they must find one another
-    /// before there is a map. All other stores send to the address in the map, so a copy that the registry
-    /// has not accepted gets no answer.
+    /// Records the address that a peer reported in its greeting. Only registry replicas use it, because they
+    /// must find each other before a cluster map exists. All other stores send to the address in the map, so
+    /// a copy of a store that the registry has not accepted gets no replies.
     pub(crate) fn greeted_from(&self, store: StoreId, address: &str) {
         if self.knows.lock()(GroupId::SHUCKLE) {
             self.greeted.lock().insert(store, address.to_owned());
@@ -152,9 +155,9 @@ impl Shared {
         }
     }
 
-    /// Takes in where stores were found. A store's own greeting outweighs an address found by asking, which
-    /// may be that of a copy of its data directory. A store that is found where its greeting said is there,
-    /// even if a map has named an older address since.
+    /// Records the addresses at which stores were discovered. A store's own greeting takes precedence over a
+    /// discovered address, which may belong to a copy of its data directory. A discovered address that
+    /// matches the greeting is accepted, even if a cluster map has since listed an older address.
     pub(crate) fn found_at(&self, found: Vec<(StoreId, String)>) {
         let credible: Vec<_> = {
             let greeted = self.greeted.lock();
@@ -167,13 +170,13 @@ impl Shared {
 
     // ---- leaders ----
 
-    /// The leader that the replica here knows, or else the one that the map names.
+    /// Returns the group's leader according to the local replica, or else according to the cluster map.
     pub(crate) fn leader(&self, group: GroupId) -> Option<StoreId> {
         let leaders = self.leaders.read();
         if let Some(&Some(leader)) = leaders.here.get(&group) {
             return Some(leader);
         }
-        // A map that names this store is older than what is known here.
+        // If the map lists this store as the leader, the map is out of date.
         leaders.told.get(&group).copied().filter(|&leader| leader != self.store)
     }
 
@@ -185,7 +188,8 @@ impl Shared {
         self.leader(group).filter(|&leader| leader != self.store).and_then(|leader| self.address(leader))
     }
 
-    /// The other store that the replica here follows. Only if there is no replica here does the map count.
+    /// Returns the id and address of the other store that the local replica follows. The cluster map is used
+    /// only if there is no local replica.
     pub(crate) fn followed(&self, group: GroupId) -> Option<(StoreId, String)> {
         let leader = {
             let leaders = self.leaders.read();
@@ -205,7 +209,8 @@ impl Shared {
 
     // ---- the map ----
 
-    /// Takes in a cluster map. The consensus thread gets only what is new, for groups that can be here.
+    /// Applies a cluster map. Only changes to groups that this store can host are passed to the consensus
+    /// thread.
     pub(crate) fn follow(&self, map: &pb::ClusterMapReply) {
         self.add_addresses(self.moved(&map.stores));
         let known =
@@ -248,11 +253,11 @@ impl Shared {
         }
     }
 
-    /// The stores that this map has at another address than the map before.
+    /// Returns the stores whose address in this map differs from their address in the previous map.
     ///
-    /// Only these, because a store that moved says so in its greetings before the registry knows. And if the
-    /// registry has not heard from a store yet, its address in the first map is older than the one that was
-    /// found here.
+    /// Unchanged addresses are ignored, because a store that has moved announces its new address in its
+    /// greetings before the registry learns of it. Also, if the registry has had no contact with a store yet,
+    /// that store's address in the first map is older than the address that this store discovered.
     fn moved(&self, stores: &[pb::StoreInfo]) -> Vec<(StoreId, String)> {
         let known = Arc::clone(&self.addresses.borrow());
         let mut followed = self.followed.lock();
@@ -281,7 +286,7 @@ impl Shared {
     }
 }
 
-/// The founding voters of a group, and what it should become.
+/// Returns a group's initial voters and its wanted membership, according to the map.
 fn said_of(place: &pb::GroupPlace) -> (Vec<StoreId>, Wanted) {
     let stores = |ids: &[u64]| ids.iter().copied().map(StoreId).collect();
     let known = Membership {
@@ -305,7 +310,7 @@ mod tests {
             shared.found_at(vec![(StoreId(2), address.to_owned())]);
             shared.address(StoreId(2)).unwrap()
         };
-        // A store may speak before it knows its own address.
+        // A store may send messages before it knows its own address.
         shared.hear(StoreId(2));
         assert_eq!(found("found:1"), "found:1");
         shared.greeted_from(StoreId(2), "said:1");

@@ -1,12 +1,14 @@
-//! The state of all groups: sled, pages of packed rows, and the changes of the last seconds in memory (ADR 0065).
+//! The state of all groups, which consists of sled databases, pages of packed rows, and the changes of the
+//! last few seconds in memory (ADR 0065).
 //!
 //! ```text
 //! state/0/ … state/3/   sled databases; a group is in the one with its number modulo 4
 //! state/pages/          the pages of each group
 //! ```
 //!
-//! A turn only adds changes to memory. Workers check a group after a start ([`check`]), and write its changes together with
-//! its applied row ([`write`]), so a crash leaves an earlier state of it. One worker at a time has a group.
+//! A turn only adds changes to memory. Workers check each group after startup ([`check`]), and write its
+//! changes together with its applied row ([`write`]), so a crash leaves the group in a consistent earlier
+//! state. At most one worker operates on a group at a time.
 
 mod cache;
 mod check;
@@ -44,37 +46,44 @@ use crate::crew;
 use crate::space::Space;
 use crate::workers::{self, UPKEEP, Wake};
 
-/// Damage of one database takes only its groups, and the first group that is wanted waits for only one to open.
+/// Number of sled databases. With several, damage to one database affects only its own groups, and the first
+/// group that is needed waits for only one database to open.
 const DATABASES: u16 = 4;
-/// The changes in memory get this part of the store's memory, up to a limit, and each sled gets a part for its cache. The leaves get half.
-/// sled uses several times what it is given, and the allocator keeps some.
+/// The unwritten changes get `1 / CHANGES_SHARE` of the store's memory, up to `CHANGES_BYTES_MAX`. Each sled
+/// database gets `1 / SLED_SHARE` for its cache, and the leaf cache gets half. sled uses several times its
+/// configured amount, and the allocator retains some memory too.
 const CHANGES_SHARE: u64 = 4;
 const CHANGES_BYTES_MAX: u64 = 256 << 20;
 const SLED_SHARE: u64 = 48;
 const SLED_BYTES_MIN: u64 = 1 << 20;
-/// A group is written when its changes take this part of the budget. The more it has, the fewer leaves are written twice.
+/// A group is written when its changes take `1 / GROUP_SHARE` of the budget. The more changes a write
+/// includes, the fewer leaves are written twice.
 const GROUP_SHARE: usize = 8;
-/// It is also written when it has this many deletions, because a scan must pass all those before its first row.
+/// Number of unwritten deletions at which a group is written, because a scan must skip all deletions that
+/// precede its first row.
 const GROUP_DELETIONS_MAX: usize = 512;
-/// Changes stay in memory no longer than this.
+/// Maximum time for which changes stay in memory before they are written.
 const WRITE_AFTER: Duration = Duration::from_secs(5);
-/// While the disk is full they do stay longer, and writing is tried again this often …
+/// Interval at which writes are retried while the disk is full. Changes then stay in memory for longer than
+/// `WRITE_AFTER`.
 const FULL_PAUSE: Duration = Duration::from_secs(1);
-/// … until there are this many bytes, because memory is bounded too.
+/// Maximum size of the changes kept in memory while the disk is full. Beyond this they are written
+/// regardless, because memory is limited too.
 const FULL_BYTES_MAX: usize = 256 << 20;
-/// To store this many rows takes about as long as a read.
+/// Number of rows that take about as long to store as one read takes.
 const ROWS_PER_OPERATION: usize = 12;
-/// How long a stop waits for a view that keeps changes from being written. The log has them.
+/// Maximum time that a shutdown waits for a view that prevents changes from being written. Unwritten changes
+/// are still in the log.
 const VIEW_WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// What the groups of a state share with their workers and readers.
+/// Data that all groups of a state share with their workers and readers.
 struct Common {
     space: Arc<Space>,
     pages: PathBuf,
     cache: Arc<Cache>,
     wake: Wake,
     is_closing: AtomicBool,
-    /// The first damage that a reader has met.
+    /// The first damage that a reader encountered.
     damage: OnceLock<StorageError>,
 }
 
@@ -87,7 +96,7 @@ impl Common {
         if self.is_closing() { Err(StorageError::of_state("the state is being closed")) } else { Ok(()) }
     }
 
-    /// Tells the consensus thread that rows cannot be read. Returns the error for the reader.
+    /// Notifies the consensus thread that rows cannot be read. Returns the error for the reader.
     fn report(&self, error: &StorageError) -> TableError {
         self.damage.get_or_init(|| error.clone());
         (self.wake)();
@@ -95,11 +104,12 @@ impl Common {
     }
 }
 
-/// What a worker has done with a group.
+/// The outcome of a worker's job on a group.
 enum Done {
     Checked(Option<AppliedRow>),
     Written,
-    /// The system has refused room or a file, and nothing has changed.
+    /// The write was postponed because the disk is full or the OS rejected a file operation. Nothing was
+    /// changed.
     Postponed,
 }
 
@@ -109,15 +119,16 @@ pub(crate) struct SledState {
     common: Arc<Common>,
     databases: Vec<Arc<Database>>,
     groups: BTreeMap<GroupId, Group>,
-    /// The empty table of groups that were never checked.
+    /// An empty table, returned for groups that have not been checked.
     nothing: View,
-    /// The numbers of the files that the last run has left of each group that is not checked yet.
+    /// For each group that has not been checked yet, the numbers of the page files left by the previous run.
     files: BTreeMap<GroupId, Vec<u32>>,
-    /// Groups with recent changes, by the time of their first one. Those written since are still in it.
+    /// Groups with recent changes, ordered by the time of their first change. May still list groups that have
+    /// been written since.
     changed: VecDeque<(Instant, GroupId)>,
-    /// Groups that are written as soon as they can be.
+    /// Groups to write as soon as possible.
     due: VecDeque<GroupId>,
-    /// Of all changes in memory, and their budget.
+    /// Total size of the changes in memory. `bytes_max` is their budget.
     bytes: usize,
     bytes_max: usize,
     /// Set while the disk is full: nothing is written before this time.
@@ -129,7 +140,7 @@ pub(crate) struct SledState {
 }
 
 impl SledState {
-    /// Opens `DIR/state`, and none of its databases yet.
+    /// Opens `DIR/state`, without opening any of its databases yet.
     pub(crate) fn open(space: &Arc<Space>, memory: u64, wake: Wake) -> Result<Self, StorageError> {
         let directory = space.directory.join("state");
         let pages = directory.join("pages");
@@ -164,29 +175,31 @@ impl SledState {
         })
     }
 
-    /// Bytes of memory in the cache, and in changes that are not written.
+    /// Returns the memory used by the cache and by unwritten changes, in bytes.
     pub(crate) fn memory(&self) -> usize {
         self.common.cache.used() + self.bytes
     }
 
-    /// Whether bulk writes to a group should wait. They do so before the group is [congested](StateStore::is_congested).
+    /// Returns whether bulk writes to a group should wait. They start waiting before the group is
+    /// [congested](StateStore::is_congested).
     pub(crate) fn is_behind(&self, group: GroupId) -> bool {
         self.takes_much_of(group, self.bytes_max / 2)
     }
 
-    /// On a full disk nothing waits for the state, since only removals can make room.
+    /// Returns whether the unwritten changes have reached `budget` and this group has at least its share of
+    /// them. Always false on a full disk: writes must not wait then, since only removals can free space.
     fn takes_much_of(&self, group: GroupId, budget: usize) -> bool {
         let has_much =
             || self.groups.get(&group).is_some_and(|group| group.bytes() * self.groups.len() >= budget);
         self.bytes >= budget && self.full_until.is_none() && has_much()
     }
 
-    /// When [`SledState::work`] has something to do, unless a worker calls before.
+    /// Returns when [`SledState::work`] must next be called, unless a worker wakes the thread earlier.
     pub(crate) fn due(&self) -> Option<Instant> {
         self.full_until.or_else(|| self.changed.front().map(|&(since, _)| since + WRITE_AFTER))
     }
 
-    /// Takes in what the workers have done, and gives them the groups that are due.
+    /// Collects the workers' results, and hands the workers the groups that are due to be written.
     pub(crate) fn work(&mut self, now: Instant) -> Result<(), StorageError> {
         while let Ok(report) = self.reports.try_recv() {
             self.take_report(report)?;
@@ -207,14 +220,14 @@ impl SledState {
         self.begin_writes()
     }
 
-    /// Has all space freed that is worth it on a tight disk.
+    /// Schedules all groups for a write that reclaims as much space as is worthwhile on a nearly full disk.
     pub(crate) fn free_space(&mut self) {
         self.full_until = None;
         self.groups.values_mut().for_each(|group| group.is_tight = true);
         self.due = self.groups.iter().filter(|(_, group)| group.is_checked).map(|(&id, _)| id).collect();
     }
 
-    /// Counts the changes that a group has just got, and plans their write.
+    /// Accounts for the changes just added to a group, and schedules their write.
     fn note_changes(&mut self, id: GroupId, bytes_before: usize) {
         let Some(group) = self.groups.get_mut(&id) else { return };
         self.bytes = self.bytes + group.bytes() - bytes_before;
@@ -249,7 +262,8 @@ impl SledState {
                 continue;
             };
             (group.is_busy, group.is_tight) = (true, false);
-            // What came after a write that had to wait may be due already.
+            // When a postponed write is retried, the group stays due if it has newer changes, which may
+            // already be due themselves.
             if !is_repeated || group.recent.since.is_none() {
                 self.due.remove(at);
             }
@@ -297,7 +311,7 @@ impl SledState {
         Ok(())
     }
 
-    /// Writes all changes, as far as the disk has room.
+    /// Writes all changes, as far as the free disk space allows.
     pub(crate) fn close(mut self) -> Result<(), StorageError> {
         self.full_until = None;
         loop {
@@ -319,7 +333,7 @@ impl SledState {
 }
 
 impl Drop for SledState {
-    /// No worker may touch the files once another opening has them.
+    /// Waits for the workers, which must not touch the files after the state has been reopened.
     fn drop(&mut self) {
         self.common.is_closing.store(true, Ordering::Relaxed);
         (0..self.checks + self.writes).for_each(|_| drop(self.reports.recv()));
@@ -328,7 +342,8 @@ impl Drop for SledState {
 }
 
 impl Write {
-    /// `may_wait`: it writes nothing to a full disk, because sled does not recover from a write that finds no room.
+    /// Writes the group's changes. If `may_wait` is true, the write is postponed when the disk is full,
+    /// because sled does not recover from a write that runs out of space.
     fn run(self, may_wait: bool) -> Result<Done, StorageError> {
         let Write { stored, changes, applied, bytes, is_tight } = self;
         let has_room = |bytes: u64| !may_wait || stored.common.space.look().has_room(bytes, is_tight);

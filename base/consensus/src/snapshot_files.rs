@@ -1,8 +1,8 @@
-//! Snapshots as files in `DIR/snapshots`: `GROUP.snap` is the newest of each group,
-//! `GROUP.TERM-INDEX.incoming` is what was received of another store's, and `GROUP.N.taking` is one that is
-//! being written.
+//! Stores snapshots as files in `DIR/snapshots`. `GROUP.snap` is a group's newest snapshot,
+//! `GROUP.TERM-INDEX.incoming` is the part received so far of another store's snapshot, and `GROUP.N.taking`
+//! is a snapshot that is being written.
 //!
-//! Layout ([`format`]), integers little-endian:
+//! Layout ([`format`]), with little-endian integers:
 //!
 //! ```text
 //! magic "EGGSSNAP"  u32 version = 2  u32 group
@@ -36,11 +36,12 @@ use crate::directories::sync_directory;
 use crate::space::{Space, bytes_below};
 use crate::workers::{self, Wake};
 
-/// (index, term)
+/// The log position of a snapshot, as (index, term).
 type At = (u64, u64);
 type Helper<R> = JoinHandle<Result<R, StorageError>>;
 
-/// Another store's snapshot counts as freeing space up to this size, or that of the one that it replaces.
+/// An incoming snapshot counts as freeing space if it is no larger than this, or no larger than the snapshot
+/// that it replaces.
 const SMALL_BYTES: u64 = 1 << 20;
 
 pub(crate) struct SnapshotFiles {
@@ -66,23 +67,25 @@ impl SnapshotFiles {
             installing: None,
         };
         files.remove_unfinished()?;
-        // The last run may have been killed before a new snapshot was durable. This one cuts the log behind it.
+        // The previous run may have been killed before a new snapshot became durable. Sync it now, because
+        // this run will truncate the log up to that snapshot.
         sync_directory(&files.directory)?;
         Ok(files)
     }
 
-    /// `wake` is called when a snapshot was taken.
+    /// Sets the callback that is invoked when a snapshot has been taken.
     pub(crate) fn waking(mut self, wake: Wake) -> Self {
         self.writing = Writing::new(wake);
         self
     }
 
-    /// Begins the file of a new snapshot. With up to `freeing_bytes` of rows it frees space.
+    /// Creates the file for a new snapshot. The snapshot counts as freeing space if its rows total at most
+    /// `freeing_bytes`.
     pub(crate) fn writer(&self, group: GroupId, freeing_bytes: u64) -> Result<SnapshotWriter, StorageError> {
         SnapshotWriter::create(&self.directory, &self.space, group, freeing_bytes)
     }
 
-    /// Removes what the last run had begun.
+    /// Removes the snapshots that the previous run left unfinished.
     fn remove_unfinished(&self) -> Result<(), StorageError> {
         let io_error = |error: io::Error| failed(&self.directory, &error);
         for entry in fs::read_dir(&self.directory).map_err(io_error)? {
@@ -103,14 +106,14 @@ impl SnapshotFiles {
         self.directory.join(format!("{:05}.{term}-{index}.incoming", group.0))
     }
 
-    /// The newest snapshot of a group, after every byte of it was read.
+    /// Verifies every byte of a group's newest snapshot, and returns its metadata.
     pub(crate) fn verified(&self, group: GroupId) -> Result<Option<SnapshotMeta>, StorageError> {
         let path = self.path(group);
         let (Some(meta), Some(file)) = (self.latest(group)?, open_existing(&path)?) else { return Ok(None) };
         whole(group, (meta.index, meta.term), &path, &file).map(Some)
     }
 
-    /// Removes what was received of a group's snapshots, except for `but`.
+    /// Removes a group's incoming snapshot files, except the file for `except`.
     fn remove_incoming(&mut self, group: GroupId, but: Option<At>) -> Result<(), StorageError> {
         let keep = but.map(|at| self.incoming_path(group, at));
         let prefix = format!("{:05}.", group.0);
@@ -132,7 +135,8 @@ impl SnapshotFiles {
 }
 
 impl Drop for SnapshotFiles {
-    /// No thread may put a snapshot in place under the next opening.
+    /// Waits for a running installation, so that no thread moves a snapshot into place after the directory
+    /// has been reopened.
     fn drop(&mut self) {
         let _ = self.installing.take().map(|(.., installing)| joined(installing));
     }
@@ -191,7 +195,7 @@ impl SnapshotStore for SnapshotFiles {
     }
 
     fn takes_more(&self) -> bool {
-        // On a full disk one at a time, since each makes room for the next.
+        // On a full disk, take one snapshot at a time, since each frees space for the next.
         self.writing.count() < if self.space.is_full() { 1 } else { workers::cores() }
     }
 
@@ -241,12 +245,14 @@ impl SnapshotStore for SnapshotFiles {
     fn receive(&mut self, group: GroupId, at: At, offset: u64, bytes: &[u8]) -> Result<(), StorageError> {
         let path = self.incoming_path(group, at);
         let io_error = |error: io::Error| failed(&path, &error);
-        // This comes first: what was received of an older snapshot may be what fills the disk.
+        // Remove old incoming files before checking for space, because a partly received older snapshot may
+        // be what fills the disk.
         if offset == 0 {
             self.receiving = None;
             self.remove_incoming(group, None)?;
         }
-        // Only a snapshot can tell a replica that is behind of what was removed.
+        // An incoming snapshot may count as freeing space, because a lagging replica can learn of removals
+        // only from a snapshot.
         let more = bytes.len() as u64;
         let replaced = bytes_below(&self.path(group)).max(SMALL_BYTES);
         if !self.space.look().has_room(more, offset.saturating_add(more) <= replaced) {
@@ -265,7 +271,7 @@ impl SnapshotStore for SnapshotFiles {
             return Err(not_the_next());
         }
         if let Err(error) = file.write_all(bytes) {
-            // A part of a piece must not stay, for example if the disk is full.
+            // Do not leave a partly written piece behind, for example when the disk is full.
             let _ = file.set_len(offset);
             return Err(io_error(error));
         }
@@ -283,7 +289,8 @@ impl SnapshotStore for SnapshotFiles {
                 if (of, of_at) == (group, at) {
                     return installed.map(Some);
                 }
-                // The caller that waits for that snapshot finds it installed, or gone, when it asks again.
+                // The caller that is waiting for that other snapshot will find it installed or removed when
+                // it polls again.
             }
             None => {}
         }
@@ -300,7 +307,7 @@ impl SnapshotStore for SnapshotFiles {
     }
 
     fn remove(&mut self, group: GroupId) -> Result<(), StorageError> {
-        // The work that is under way must not bring it back.
+        // Wait for any work in progress, so that it does not recreate the snapshot.
         if let Some((of, _, installing)) = self.installing.take_if(|(of, _, _)| *of == group) {
             debug_assert_eq!(of, group);
             let _ = joined(installing);
@@ -312,12 +319,13 @@ impl SnapshotStore for SnapshotFiles {
     }
 }
 
-/// A piece that does not follow the one before. What was received can be fetched again.
+/// Returns the error for a snapshot piece that arrives out of order. The data received so far can be fetched
+/// again.
 fn not_the_next() -> StorageError {
     StorageError::of_state("a piece of a snapshot that does not follow the one before")
 }
 
-/// Runs slow work on the directory in a thread of its own.
+/// Runs slow work on the directory in a separate thread.
 fn helper<R: Send + 'static>(
     directory: &Path,
     work: impl FnOnce(&Path) -> Result<R, StorageError> + Send + 'static,
@@ -328,8 +336,8 @@ fn helper<R: Send + 'static>(
     thread.spawn(move || work(&directory)).map_err(|error| failed(&path, &error))
 }
 
-/// Cuts off what follows the end of a snapshot, and returns whether there was anything. Earlier versions
-/// could write the rest of a snapshot there that had found no room.
+/// Truncates any bytes after the end of a snapshot, and returns whether there were any. Earlier versions
+/// could write the remainder of another snapshot there, after that snapshot had run out of space.
 fn cut(group: GroupId, path: &Path, file: &File) -> Result<bool, StorageError> {
     let Some(end) = format::end(path, file, group) else { return Ok(false) };
     let io_error = |error: io::Error| failed(path, &error);
@@ -357,7 +365,8 @@ fn install(
             sync_directory(directory)?;
             Ok(meta)
         }
-        // The snapshot may be whole, and there are too many open files, for example.
+        // Keep the file: the snapshot may be intact, and the error may be that too many files are open, for
+        // example.
         Err(error) if is_refusal(&error.to_string()) => Err(error),
         Err(error) => {
             remove_file(from)?;
@@ -366,7 +375,7 @@ fn install(
     }
 }
 
-/// Verifies every byte of a received file, and returns what it is.
+/// Verifies every byte of a snapshot file, and returns its metadata.
 fn whole(group: GroupId, at: At, path: &Path, file: &File) -> Result<SnapshotMeta, StorageError> {
     let meta = format::read_meta(path, file)?;
     if (meta.index, meta.term) != at {
@@ -390,10 +399,11 @@ fn whole(group: GroupId, at: At, path: &Path, file: &File) -> Result<SnapshotMet
     Ok(meta)
 }
 
-/// Makes a durable file the group's newest snapshot, but never in place of a newer one. This is durable once
-/// the directory is synced.
+/// Renames a durable file to become the group's newest snapshot, but never replaces a newer snapshot. The
+/// rename is durable once the directory is synced.
 fn move_into_place(meta: &SnapshotMeta, from: &Path, to: &Path) -> Result<(), StorageError> {
-    /// One that is taken here and one that is installed may come at the same time: the newer has to stay.
+    /// Serializes the renames. A locally taken snapshot and an installed one may finish at the same time, and
+    /// the newer must be kept.
     static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
     let _moving = ONE_AT_A_TIME.lock();
     if let Some(file) = open_existing(to)?

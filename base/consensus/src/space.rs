@@ -1,7 +1,9 @@
-//! The free space of a store's disk, and `DIR/ballast`, the part of it that the store owns ([`Disk`] decides how much).
+//! Tracks the free space on a store's disk, and manages `DIR/ballast`, the space that the store reserves for
+//! itself ([`Disk`] decides how much).
 //!
-//! The ballast has blocks and no length, so copies of the directory do not contain it. A file system that cannot allocate ahead
-//! gives it no blocks: there the store only leaves as much free.
+//! The ballast file has allocated blocks but zero length, so copies of the directory do not include that
+//! space. On a file system without preallocation it gets no blocks, and the store just leaves the same amount
+//! free.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -21,10 +23,10 @@ use crate::labels::Labels;
 pub(crate) struct Space {
     pub(crate) directory: PathBuf,
     is_full: AtomicBool,
-    /// Bytes of the ballast, and of the other files, when they were last measured.
+    /// Size of the ballast at the last measurement. `stored` is the size of the other files.
     held: AtomicU64,
     stored: AtomicU64,
-    /// How many parts of the state in this directory were found damaged, and are rebuilt.
+    /// Number of parts of the state in this directory that were found damaged and had to be rebuilt.
     repairs: AtomicU64,
 }
 
@@ -33,7 +35,7 @@ impl Space {
         Arc::new(Space { directory: directory.to_owned(), ..Space::default() })
     }
 
-    /// Whether the store refuses what adds data.
+    /// Returns whether the disk is so full that the store rejects requests that add data.
     pub(crate) fn is_full(&self) -> bool {
         self.is_full.load(Relaxed)
     }
@@ -50,7 +52,7 @@ impl Space {
         metrics::gauge!("eggs_consensus_disk_capacity_bytes", labels.iter()).set(capacity as f64);
     }
 
-    /// Asks for the free space, which takes microseconds, and gives up the ballast if there is too little.
+    /// Queries the free space, which takes microseconds, and releases the ballast if too little is left.
     pub(crate) fn look(&self) -> Disk {
         let (free, capacity) = free_and_capacity(&self.directory).unwrap_or((u64::MAX, u64::MAX));
         let free = free.saturating_add(self.held.load(Relaxed));
@@ -61,7 +63,8 @@ impl Space {
         disk
     }
 
-    /// Adds up the files, and makes the ballast fit them if there is room.
+    /// Measures the total size of the store's files, and resizes the ballast accordingly if there is enough
+    /// free space.
     pub(crate) fn measure(&self) -> Disk {
         let ballast = self.directory.join("ballast");
         self.held.store(bytes_below(&ballast), Relaxed);
@@ -81,10 +84,11 @@ impl Space {
         disk
     }
 
-    /// Gives up the ballast, until [`Space::measure`] finds room for it.
+    /// Marks the disk as full and releases the ballast, until [`StoreSpace::measure`] finds enough free space
+    /// for it again.
     pub(crate) fn run_out(&self) {
         if self.held.swap(0, Relaxed) > 0 {
-            // What cannot be removed is found by the next measurement.
+            // If the removal fails, the next measurement finds the ballast again.
             let _ = fs::remove_file(self.directory.join("ballast"));
         }
         if !self.is_full.swap(true, Relaxed) {
@@ -93,7 +97,8 @@ impl Space {
     }
 }
 
-/// Makes a file that has `held` bytes of blocks have `wanted`, or a little more.
+/// Changes the allocation of a file that currently has `held` bytes allocated, so that it has `wanted` bytes
+/// or slightly more.
 fn allocate(path: &Path, held: u64, wanted: u64) -> io::Result<()> {
     if !(wanted..=wanted + wanted.min(16 << 20)).contains(&held) {
         let file = File::options().write(true).create(true).truncate(held > wanted).open(path)?;
@@ -102,7 +107,8 @@ fn allocate(path: &Path, held: u64, wanted: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// The space that a file or folder takes, without what cannot be read or is removed meanwhile.
+/// Returns the disk space that a file or directory tree uses. Skips entries that cannot be read or are
+/// removed concurrently.
 pub(crate) fn bytes_below(path: &Path) -> u64 {
     let Ok(metadata) = fs::metadata(path) else { return 0 };
     let entries = metadata.is_dir().then(|| fs::read_dir(path)).into_iter().flatten().flatten().flatten();

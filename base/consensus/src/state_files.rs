@@ -1,4 +1,5 @@
-//! The directory `DIR/state` as a whole: putting parts of it aside, removing it, and what earlier versions left in it.
+//! Operations on the `DIR/state` directory as a whole: moving damaged parts aside, removing it, and cleaning
+//! up files from earlier versions.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -9,10 +10,10 @@ use eggs_consensus_core::StorageError;
 use crate::directories::{io_failed, remove_directory, sync_directory};
 use crate::space::{Space, bytes_below};
 
-/// Moves a damaged part of the state out of the way. Only the last one is kept, as `state.damaged`, in case someone wants to find the
-/// cause. Log and snapshots have everything that was in it.
+/// Moves a damaged part of the state aside. Only the most recent one is kept, as `state.damaged`, for
+/// diagnosis. The log and the snapshots contain all of its data.
 pub(crate) fn put_aside(space: &Space, damaged: &Path) -> Result<(), StorageError> {
-    /// Workers may find several parts damaged at once.
+    /// Serializes the moves, because workers may find several damaged parts concurrently.
     static ONE_AT_A_TIME: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
     space.count_repair();
     let _moving = ONE_AT_A_TIME.lock();
@@ -25,7 +26,7 @@ pub(crate) fn put_aside(space: &Space, damaged: &Path) -> Result<(), StorageErro
     sync_directory(directory)
 }
 
-/// Removes the state, so that the next opening rebuilds it. Its files go in one instant.
+/// Removes the state, so that it is rebuilt when the store is next opened. A rename makes the removal atomic.
 pub(crate) fn remove(directory: &Path) -> Result<(), StorageError> {
     tracing::warn!(path = %directory.display(), "the disk is full: removing the state, and rebuilding it from snapshots and log");
     let (state, old) = (directory.join("state"), directory.join("state.old"));
@@ -33,21 +34,22 @@ pub(crate) fn remove(directory: &Path) -> Result<(), StorageError> {
     removed.and_then(|()| remove_directory(&old)).map_err(|error| io_failed(&state, &error))
 }
 
-/// Removes the one sled database of 0.3.0 and before, with its copies and marks. Call this once all groups have a state without it.
+/// Removes the single sled database that 0.3.0 and earlier used, with its copies and marker files. Call this
+/// only after all groups have a state in the new layout.
 pub(crate) fn remove_former_layout(directory: &Path) -> io::Result<()> {
     let is_copy = |suffix: &str| suffix == "old" || suffix.parse::<u32>().is_ok();
     let beside = |name: &str| {
         name.strip_prefix("state.").is_some_and(|it| is_copy(it) || ["clean", "rows"].contains(&it))
     };
     let within = |name: &str| name.starts_with("snap.") || ["conf", "db", "blobs"].contains(&name);
-    // The file with the rows goes first, so an earlier version finds no half of a database.
+    // Remove the file with the rows first, so that an earlier version never finds a partial database.
     remove_any(&directory.join("state/db"))?;
     let former = [named(&directory.join("state"), within)?, named(directory, beside)?].concat();
     former.iter().try_for_each(|path| remove_any(path))
 }
 
-/// Removes a state that was put aside if the disk is tight, or has no room for two more like it: one that is being built, and
-/// one to spare.
+/// Removes a damaged state that was moved aside if the disk is nearly full, or lacks the space for two more
+/// states of that size: one that is being rebuilt, and one to spare.
 pub(crate) fn make_room(space: &Space) {
     for aside in put_aside_before(&space.directory).unwrap_or_default() {
         let disk = space.look();
@@ -58,7 +60,8 @@ pub(crate) fn make_room(space: &Space) {
     }
 }
 
-/// `state.damaged`, and `state.damaged.2` and so on, which earlier versions left.
+/// Returns the damaged states that were moved aside: `state.damaged`, and `state.damaged.2` and so on, which
+/// earlier versions created.
 fn put_aside_before(directory: &Path) -> io::Result<Vec<PathBuf>> {
     named(directory, |name| name.starts_with("state.damaged"))
 }
@@ -70,7 +73,7 @@ fn named(directory: &Path, is_meant: impl Fn(&str) -> bool) -> io::Result<Vec<Pa
     Ok(paths)
 }
 
-/// Removes a file or a directory, if there is one.
+/// Removes a file or a directory, if it exists.
 fn remove_any(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() == ErrorKind::IsADirectory => remove_directory(path),
@@ -102,7 +105,7 @@ mod tests {
     fn only_the_last_damaged_state_is_kept() {
         let directory = tempfile::tempdir().unwrap();
         let directory = directory.path();
-        // The first two as earlier versions left them.
+        // The first two directories simulate leftovers from earlier versions.
         make(directory, "state.damaged/db state.damaged.2/db state/1/db");
         put_aside(&Space::new(directory), &directory.join("state/1")).unwrap();
         assert_eq!(names(directory), ["state", "state.damaged"]);

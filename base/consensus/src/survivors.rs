@@ -1,4 +1,4 @@
-//! The groups of a store that is stopped: what it has of them, and continuing with that alone.
+//! Reads what a stopped store has of each group, and lets groups continue from that store's copy alone.
 
 use std::collections::BTreeSet;
 
@@ -17,19 +17,20 @@ use crate::space::Space;
 /// How to continue the groups whose only remaining copy is on this store.
 #[derive(Debug, Clone, Copy)]
 pub struct Alone<'a> {
-    /// The members that will never come back.
+    /// The members that are permanently lost.
     pub lost: &'a BTreeSet<StoreId>,
     /// Returns the first command of a group, or `None` if it needs no command.
     pub command: fn(GroupId) -> Option<Bytes>,
 }
 
-/// Reads what the store in the directory has of each group. With `alone`, every group whose only copy is left here continues
-/// without the lost members ([`go_on_alone`]); the result is how the groups were before.
+/// Reads what the store in the directory has of each group. If `alone` is given, every group whose only
+/// remaining copy is on this store continues without the lost members ([`go_on_alone`]). The result describes
+/// the groups as they were before that change.
 ///
 /// # Errors
-/// When the files cannot be read or written, or are damaged. Then nothing has changed.
+/// Fails if the files cannot be read or written, or are damaged. In that case nothing has been changed.
 pub fn survivors(options: &Options, alone: Option<&Alone<'_>>) -> Result<Vec<Survivor>, ConsensusError> {
-    // A thread that reads a log reads no other one.
+    // Use a fresh thread, because a thread must not read more than one log.
     std::thread::scope(|scope| {
         let reading = scope.spawn(|| read(options, alone));
         reading.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))

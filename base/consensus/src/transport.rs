@@ -1,14 +1,14 @@
-//! The streams between stores: TCP connections with frames, one in each direction, opened when there is
-//! something to send (docs/internals/adr/0017).
+//! The streams between stores: framed TCP connections, one in each direction, opened when there is something
+//! to send (docs/internals/adr/0017).
 //!
 //! - [`frames`]: the layout of messages on a stream.
-//! - [`outgoing`]: keeps the stream to another store open, with the messages that wait for it ([`link`]).
-//!   While one batch is being sent, the next ones are merged. What does not fit is dropped, which raft
-//!   tolerates, but the newest heartbeat stays.
-//! - [`incoming`]: accepts the streams to a store here. Nothing of a stream is looked at before its greeting
-//!   was checked.
-//! - [`stream`]: reads one stream of a peer. While the consensus thread has too much of it to take in, the
-//!   stream is not read.
+//! - [`outgoing`]: keeps the stream to another store open, and queues the messages for it ([`link`]). While
+//!   one batch is being sent, the following batches are merged. Messages that do not fit in the queue are
+//!   dropped, which raft tolerates, but the newest heartbeat is always kept.
+//! - [`incoming`]: accepts streams to the stores in this process. No data from a stream is processed before
+//!   its greeting (handshake) has been checked.
+//! - [`stream`]: reads one stream from a peer. Reading pauses while the consensus thread has too much
+//!   unprocessed data from that peer.
 //! - [`farewell`]: how a stream ends.
 
 mod farewell;
@@ -23,14 +23,16 @@ pub(crate) use outgoing::Outbox;
 
 use eggs_consensus_core::PeerMessage;
 
-/// Bytes of messages that are merged into one batch. A longer message goes alone.
+/// Maximum total size of the messages that are merged into one batch. A longer message is sent in its own
+/// batch.
 const BATCH_BYTES_MAX: usize = 8 << 20;
-/// Bytes of one command: an entry and its message must fit one batch.
+/// Maximum size of one command. An entry and its message must fit in one batch.
 pub(crate) const COMMAND_BYTES_MAX: usize = 16 << 20;
-/// Bytes of one batch as it is taken in: the longest entry with the entries that raft sends with it.
+/// Maximum size of a received batch: the longest entry, plus the entries that raft sends along with it.
 const DECODED_BYTES_MAX: usize = BATCH_BYTES_MAX + COMMAND_BYTES_MAX;
 
-/// For the metrics: the bytes of a piece of a snapshot, and whether it is the last piece.
+/// Returns the size of a snapshot piece and whether it is the last piece, for the metrics. Returns `None` for
+/// other messages.
 fn snapshot_bytes(message: &PeerMessage) -> Option<(u64, bool)> {
     match message {
         PeerMessage::Piece { offset, total, bytes, .. } => {

@@ -1,4 +1,5 @@
-//! What a read sees: all groups within a turn, or one kept group on a worker, where nothing waits behind it.
+//! The state that a read can access: all groups if it runs within a turn, or a single kept group if it runs
+//! on a worker, where it blocks nothing else.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -12,7 +13,7 @@ use crate::error::ConsensusError;
 use crate::sled_state::View;
 use crate::workers::READ;
 
-/// The tables behind [`Views`].
+/// Provides the tables that [`Views`] exposes.
 pub(crate) trait Look {
     fn led(&self, group: GroupId) -> Option<&dyn Table>;
     fn local(&self, group: GroupId) -> Option<&dyn Table>;
@@ -20,10 +21,10 @@ pub(crate) trait Look {
     fn keep(&self, group: GroupId) -> Option<Kept>;
 }
 
-/// The state of the groups here; valid within one read.
+/// Gives a read access to the state of this store's groups. Valid only during that read.
 pub struct Views<'a> {
     look: &'a dyn Look,
-    /// The groups led here that the read looked at.
+    /// The groups led by this store that the read has accessed.
     pub(crate) asked: RefCell<BTreeSet<GroupId>>,
 }
 
@@ -32,25 +33,27 @@ impl<'a> Views<'a> {
         Views { look, asked: RefCell::default() }
     }
 
-    /// `None` if this store does not lead the group.
+    /// Returns the state of a group, or `None` if this store does not lead it.
     pub fn get(&self, group: GroupId) -> Option<&'a dyn Table> {
         let table = self.look.led(group)?;
         self.asked.borrow_mut().insert(group);
         Some(table)
     }
 
-    /// The state of any replica here, as far as it is applied. `None` if there is no replica, or if it waits
-    /// for its first snapshot.
+    /// Returns the applied state of the local replica, whether or not it is the leader. Returns `None` if
+    /// there is no replica, or if it is waiting for its first snapshot.
     pub fn local(&self, group: GroupId) -> Option<&'a dyn Table> {
         self.look.local(group)
     }
 
-    /// Whether the replica here has applied all entries that it has, also those that it has just proposed.
+    /// Returns whether the local replica has applied all of its entries, including those that it has just
+    /// proposed.
     pub fn is_idle(&self, group: GroupId) -> bool {
         self.look.is_idle(group)
     }
 
-    /// The state of a replica as it is now, for a long read on another thread. It is as confirmed as the read that keeps it.
+    /// Captures the current state of a replica, for a long read on another thread. The captured state has the
+    /// same consistency guarantee as the read that captures it.
     pub fn keep(&self, group: GroupId) -> Option<Kept> {
         self.look.keep(group)
     }
@@ -62,12 +65,13 @@ impl fmt::Debug for Views<'_> {
     }
 }
 
-/// The state of one group at the instant of [`Views::keep`]. The group's later changes stay in memory while this exists.
+/// The state of one group at the time of [`Views::keep`]. The group's later changes stay in memory while this
+/// value exists.
 pub struct Kept {
     group: GroupId,
     view: View,
     is_led: bool,
-    /// The read has asked for more than this.
+    /// Whether the read has requested something that this single-group view cannot provide.
     is_lacking: Cell<bool>,
 }
 
@@ -82,7 +86,8 @@ impl Kept {
         Kept { group, view, is_led, is_lacking: Cell::new(false) }
     }
 
-    /// Runs `read` on a worker. Returns `None` if it has asked for another group: then it must run within a turn.
+    /// Runs `read` on a worker. Returns `None` if it tried to access another group, in which case it must run
+    /// within a turn instead.
     pub async fn read<R: Send + 'static>(
         self,
         read: impl FnOnce(&Views<'_>) -> R + Send + 'static,

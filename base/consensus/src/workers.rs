@@ -1,7 +1,8 @@
-//! The threads that work beside the consensus threads of a process, and the memory that each store may use for its rows.
+//! The worker threads that assist a process's consensus threads, and the amount of memory that each store may
+//! use for its rows.
 //!
-//! Threads are started when they are needed. All but those of reads yield to the other threads of the host, so bulk work gets what
-//! short requests leave of the cores.
+//! Threads are started on demand. All workers except the readers run at a lower priority than the host's
+//! other threads, so bulk work gets only the CPU time that short requests leave over.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock, OnceLock};
@@ -10,22 +11,25 @@ use std::time::Duration;
 use eggs_consensus_core::StorageError;
 use tokio::runtime::{Builder, Runtime};
 
-/// A thread with this niceness gets a third of the time of an ordinary one.
+/// Niceness of the bulk workers. A thread with this niceness gets a third of the CPU time of an ordinary
+/// thread.
 const BULK_NICENESS: i32 = 5;
-/// A thread ends when it has had no work for this long.
+/// Idle time after which a worker thread exits.
 const IDLE_MAX: Duration = Duration::from_secs(3600);
-/// By default a store uses this part of the host's memory. The kernel's cache of its files uses what is free.
+/// By default, a store uses `1 / HOST_MEMORY_SHARE` of the host's memory. The kernel uses the remaining free
+/// memory to cache the store's files.
 const HOST_MEMORY_SHARE: u64 = 8;
 const DEFAULT_MEMORY_MIN: u64 = 128 << 20;
 const MEMORY_MIN: u64 = 32 << 20;
 
-/// 0 until it is set.
+/// The configured memory per store in bytes, or 0 if it has not been set.
 static MEMORY: AtomicU64 = AtomicU64::new(0);
 
-/// Makes the consensus thread look at what a worker has done.
+/// A callback that wakes the consensus thread to collect a worker's result.
 pub(crate) type Wake = Arc<dyn Fn() + Send + Sync>;
 
-/// Sets the bytes of memory in which each store of this process keeps rows, at least 32 MiB. It has no effect on stores that are open.
+/// Sets how many bytes of memory each store in this process uses for rows, with a minimum of 32 MiB. Does not
+/// affect stores that are already open.
 pub fn set_memory(bytes: u64) {
     MEMORY.store(bytes.max(MEMORY_MIN), Ordering::Relaxed);
 }
@@ -37,19 +41,19 @@ pub(crate) fn memory() -> u64 {
     }
 }
 
-/// At least two, so that one long piece of work does not hold up all others.
+/// Returns the number of cores, but at least two, so that one long job does not block all other jobs.
 pub(crate) fn cores() -> usize {
     static CORES: LazyLock<usize> =
         LazyLock::new(|| std::thread::available_parallelism().map_or(2, |cores| cores.get().max(2)));
     *CORES
 }
 
-/// Threads of one kind, which take work in the order in which it came.
+/// A pool of worker threads for one kind of job. Jobs are started in FIFO order.
 pub(crate) struct Pool {
     name: &'static str,
     threads_per_core: usize,
     niceness: i32,
-    /// Only its blocking threads are used.
+    /// A runtime of which only the blocking thread pool is used.
     runtime: OnceLock<Result<Runtime, StorageError>>,
 }
 
@@ -57,7 +61,8 @@ pub(crate) struct Pool {
 pub(crate) static APPLY: Pool = Pool::new("meta-apply", 1, BULK_NICENESS);
 /// Runs listings and other long reads, which may wait for the disk.
 pub(crate) static READ: Pool = Pool::new("meta-read", 2, 0);
-/// Checks and writes states, and takes snapshots. Each kind of work has a limit of its own, so this one is seldom reached.
+/// Checks and writes states, and takes snapshots. Each kind of job has its own concurrency limit, so the
+/// pool's thread limit is rarely reached.
 pub(crate) static UPKEEP: Pool = Pool::new("meta-upkeep", 8, BULK_NICENESS);
 
 impl Pool {
@@ -77,7 +82,8 @@ impl Pool {
             .thread_name(self.name)
             .max_blocking_threads(self.threads_per_core * cores())
             .thread_keep_alive(IDLE_MAX)
-            // On Linux this concerns only the calling thread. If it is refused, the thread works as any other.
+            // On Linux, `nice` affects only the calling thread. If it fails, the thread runs at normal
+            // priority.
             .on_thread_start(move || _ = rustix::process::nice(niceness))
             .build()
             .map_err(|error| StorageError::new(format!("cannot start the threads {}: {error}", self.name)))

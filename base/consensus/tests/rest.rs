@@ -1,5 +1,5 @@
-//! What 256 replicated groups cost while there are no requests. The test is alone in its process, because it
-//! measures that.
+//! Measures the cost of 256 idle replicated groups. This test has its own process, because it measures all
+//! threads of the process.
 
 #[path = "stores/replicas/cluster.rs"]
 mod cluster;
@@ -13,7 +13,8 @@ use cluster::{Cluster, eventually};
 use eggs_consensus::GroupId;
 use eggs_consensus_core::TICK;
 
-/// How often the threads of all three stores may wake in a tick. They need about 5, for heartbeats and timers.
+/// Maximum number of thread wake-ups per tick, across all three stores. About 5 are needed, for heartbeats
+/// and timers.
 const WAKE_UPS_MAX: f64 = 15.0;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -31,13 +32,13 @@ async fn groups_at_rest_cost_almost_nothing() {
     // A thread that spins never wakes, so the count below would miss it.
     let running = || of_threads("State:").values().filter(|state| state.starts_with('R')).count();
     eventually("only this thread runs", async || running() == 1).await;
-    // First the state is written to files, and on a busy machine a late heartbeat wakes groups. Stores that do not rest have no
-    // quiet second at all.
+    // Wait for one quiet second, because at first the state is still being written to files, and on a busy
+    // machine a late heartbeat wakes groups. Stores that fail to go idle never have a quiet second.
     eventually("a second is quiet", async || {
         let began = Instant::now();
         let before = wake_ups();
         tokio::time::sleep(10 * TICK).await;
-        // Threads come and go meanwhile.
+        // Threads may start and exit during the measurement.
         let woken: u64 = wake_ups().iter().map(|(thread, now)| now - before.get(thread).unwrap_or(&0)).sum();
         let per_tick = woken as f64 / began.elapsed().div_duration_f64(TICK);
         println!("{per_tick:.1} wake-ups in a tick");
@@ -47,13 +48,13 @@ async fn groups_at_rest_cost_almost_nothing() {
     cluster.stop().await;
 }
 
-/// How often each thread has gone to sleep by itself.
+/// Returns the number of voluntary context switches of each thread.
 fn wake_ups() -> BTreeMap<PathBuf, u64> {
     let counts = of_threads("voluntary_ctxt_switches:").into_iter();
     counts.map(|(thread, count)| (thread, count.parse().unwrap())).collect()
 }
 
-/// A field of the status of each thread in this process.
+/// Returns one field of the `/proc` status of each thread in this process.
 fn of_threads(field: &str) -> BTreeMap<PathBuf, String> {
     let read = |thread: PathBuf| {
         let status = fs::read_to_string(thread.join("status")).ok()?;

@@ -16,7 +16,8 @@ use crate::reach;
 /// Settings of every daemon.
 #[derive(Debug, Clone, Args)]
 pub struct CommonArgs {
-    /// TOML file with settings: the keys are the long flags' names. Flags and the environment win
+    /// TOML file with settings, whose keys are the names of the long flags. Flags and environment variables
+    /// take precedence
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
 
@@ -24,7 +25,7 @@ pub struct CommonArgs {
     #[arg(long, value_name = "FILTER", default_value = USUAL_LEVEL, value_parser = log_filter)]
     pub log: String,
 
-    /// The form of log lines
+    /// Format of log lines
     #[arg(long, value_enum, default_value_t, value_name = "FORMAT")]
     pub log_format: Format,
 
@@ -38,22 +39,23 @@ pub struct CommonArgs {
 }
 
 impl CommonArgs {
-    /// The address to register with the cluster. If one of the `shuckles` is on another host, other hosts must be able
-    /// to reach it.
+    /// Returns the address to register with the cluster. If any of the `shuckles` is on another host, the
+    /// address must be reachable from other hosts.
     ///
     /// # Errors
-    /// A message for people with what to type: as [`CommonArgs::named`], or if only this host can reach the address.
+    /// Fails in the same cases as [`CommonArgs::named`], or if only this host can reach the address. The
+    /// message tells the operator what to type.
     pub async fn advertised(&self, bound: SocketAddr, shuckles: &[String]) -> Result<String, String> {
         let advertised = self.named(bound)?;
         reach::check(bound, &advertised, shuckles).await?;
         Ok(advertised)
     }
 
-    /// The address to register, once the port is known; it is not checked whether others can reach it. This is enough
-    /// for a daemon to which no other connects.
+    /// Returns the address to register, given the bound port, without checking that other hosts can reach it.
+    /// This is enough for a daemon that no other daemon connects to.
     ///
     /// # Errors
-    /// If it listens on every address of the host and no setting says which one others can use.
+    /// Fails if the daemon listens on all addresses of the host and `--advertise` is not set.
     pub fn named(&self, bound: SocketAddr) -> Result<String, String> {
         match &self.advertise {
             Some(address) => Ok(address.clone()),
@@ -65,7 +67,7 @@ impl CommonArgs {
     }
 }
 
-/// Daemons that keep data in a directory of their own.
+/// Settings of daemons that keep data in their own directory.
 #[derive(Debug, Clone, Args)]
 pub struct DataArgs {
     /// Directory for the data; created if missing
@@ -73,11 +75,11 @@ pub struct DataArgs {
     pub data: PathBuf,
 }
 
-/// Daemons that join a cluster through shuckle.
+/// Settings of daemons that join a cluster through shuckle.
 #[derive(Debug, Clone, Args)]
 pub struct ClusterArgs {
-    /// Addresses of shuckle, the registry: all of its replicas, separated by commas. One is enough if it runs whenever
-    /// this daemon starts
+    /// Addresses of all replicas of shuckle, the registry, separated by commas. One address is enough if that
+    /// replica is running whenever this daemon starts
     #[arg(long, value_name = "HOST:PORT,…", default_value = "127.0.0.1:5000", value_parser = advertised_address, value_delimiter = ',')]
     pub shuckle: Vec<String>,
 
@@ -89,17 +91,17 @@ pub struct ClusterArgs {
 /// Settings about the machine that a daemon runs on.
 #[derive(Debug, Clone, Args)]
 pub struct HostArgs {
-    /// The name of this host. Everything on one host can fail together, so replicas of the same data are on different
-    /// hosts [default: the system's host name]
+    /// The name of this host. Everything on one host can fail together, so replicas of the same data are
+    /// placed on different hosts [default: the system's host name]
     #[arg(long, value_name = "NAME", value_parser = host_name)]
     pub host: Option<String>,
 }
 
 impl HostArgs {
-    /// The host's name.
+    /// Returns the host name from `--host`, or else the system's host name.
     ///
     /// # Errors
-    /// If it was not given and the system has none.
+    /// Fails if `--host` was not given and the system has no usable host name.
     pub fn name(&self) -> Result<String, String> {
         if let Some(name) = &self.host {
             return Ok(name.clone());
@@ -109,15 +111,15 @@ impl HostArgs {
     }
 }
 
-/// Daemons whose data is replicated.
+/// Settings of daemons whose data is replicated.
 #[derive(Debug, Clone, Args)]
 pub struct ReplicaArgs {
-    /// Let a leader with a lease answer reads without asking the other replicas each time. This is right only while no
-    /// host's clock runs more than a tenth faster than another's
+    /// Let a leader with a lease serve reads without asking the other replicas each time. This is safe only
+    /// if no host's clock runs more than 10% faster than another's
     #[arg(long)]
     pub read_lease: bool,
 
-    /// MiB per second that new replicas, and those far behind, are sent in all
+    /// Total rate, in MiB per second, at which snapshots are sent to replicas that are new or far behind
     #[arg(long, value_name = "MIB", default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..))]
     pub snapshot_rate: u32,
 }
@@ -128,10 +130,10 @@ impl ReplicaArgs {
     }
 }
 
-/// Checks the name of a host: a short text without characters that separate lists.
+/// Validates a host name, which must be short and must not contain list separators.
 ///
 /// # Errors
-/// A message for people about what is allowed.
+/// Returns a human-readable message that says what is allowed.
 pub fn host_name(text: &str) -> Result<String, String> {
     let fits = !text.is_empty() && text.len() <= FAILURE_DOMAIN_BYTES_MAX;
     if fits && !text.contains(|c: char| c.is_control() || c.is_whitespace() || c == ',') {
@@ -140,15 +142,16 @@ pub fn host_name(text: &str) -> Result<String, String> {
     Err(format!("a host's name has 1 to {FAILURE_DOMAIN_BYTES_MAX} bytes without spaces and commas"))
 }
 
-/// Checks the path of a folder that a daemon makes if it is absent. A list, or a path that only a shell would complete, must not become
-/// the name of a new folder. A folder that exists may have any name. One like `/mnt/wd,1/eggs` may also be absent, because a dead
-/// disk must not keep its service from starting.
+/// Validates the path of a directory that a daemon creates if it is missing. A list of paths, or a path that
+/// needs shell expansion, must not become the name of a new directory. An existing directory may have any
+/// name. A path like `/mnt/wd,1/eggs` is accepted even if it is missing, because a dead disk must not keep
+/// its service from starting.
 ///
 /// # Errors
-/// A message for people about what to write instead.
+/// Returns a human-readable message that says what to write instead.
 pub fn folder(path: PathBuf) -> Result<PathBuf, String> {
     let text = path.to_string_lossy();
-    // A class ends one disk of a list.
+    // A storage class followed by a separator also indicates a list of disks.
     let marks = [", ", "; ", ",/", ";/", " /", ":hdd,", ":hdd;", ":hdd ", ":flash,", ":flash;", ":flash "];
     let has_mark = marks.iter().any(|mark| text.to_ascii_lowercase().contains(mark));
     let advice = if has_mark || (path.is_relative() && text.contains([',', ';'])) {
@@ -158,7 +161,7 @@ pub fn folder(path: PathBuf) -> Result<PathBuf, String> {
     } else {
         return Ok(path);
     };
-    // A disk that answers with an error may well have the folder.
+    // Accept the path if the check fails, because the directory may well exist on a failing disk.
     if path.try_exists().unwrap_or(true) {
         return Ok(path);
     }
@@ -169,7 +172,7 @@ fn log_filter(text: &str) -> Result<String, String> {
     logging::parse(text, USUAL_LEVEL).map(|_| text.to_owned())
 }
 
-/// `ADDR:PORT`, where ADDR may be a name of this host.
+/// Parses `ADDR:PORT`, where ADDR may be a name of this host.
 pub fn listen_address(text: &str) -> Result<SocketAddr, String> {
     if let Ok(address) = text.parse() {
         return Ok(address);
@@ -178,7 +181,7 @@ pub fn listen_address(text: &str) -> Result<SocketAddr, String> {
     found.ok_or_else(|| "ADDR:PORT is expected, as in 127.0.0.1:5000".to_owned())
 }
 
-/// `HOST:PORT`, not looked up here.
+/// Validates the syntax of `HOST:PORT` without resolving the host.
 pub fn advertised_address(text: &str) -> Result<String, String> {
     let good = text.parse::<http::uri::Authority>().is_ok_and(|authority| {
         authority.port_u16().is_some_and(|port| port > 0) && !authority.host().is_empty()

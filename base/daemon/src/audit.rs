@@ -1,4 +1,5 @@
-//! Who has changed the cluster, and who was refused: log lines with the target `audit`.
+//! The audit log, which records who changed the cluster and who was denied access. Its log lines have the
+//! target `audit`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,19 +12,21 @@ use eggs_proto::{InodeId, ServiceError, ShardError, pb};
 use eggs_wire_core::ask::shortened;
 use parking_lot::Mutex;
 
-/// How often refusals of one name are logged.
+/// Minimum interval between logged denials for the same caller name.
 const REFUSALS_EVERY: Duration = Duration::from_secs(1);
-/// How many names can have refusals in the log within that time. A stranger has as many names as it has addresses.
+/// Maximum number of caller names whose denials are logged within `REFUSALS_EVERY`. An unauthenticated client
+/// has a separate name for each of its addresses.
 const NAMES_MAX: usize = 100;
-/// The most objects that one line names.
+/// Maximum number of objects that one log line names.
 const OBJECTS_MAX: usize = 8;
-/// The most characters that the objects of a refusal take in the log.
+/// Maximum number of characters that the objects of a denied request occupy in the log.
 const REFUSED_CHARACTERS_MAX: usize = 300;
 
-/// User and role in the log of whoever has the cluster secret: a daemon, or a person with its file.
+/// The user and role that are logged for a caller with the cluster secret: a daemon, or a person who has the
+/// secret file.
 const BY_SECRET: (&str, &str) = ("cluster secret", "daemon");
 
-/// What a request is about. It becomes text only when it is logged, which few requests are.
+/// The target of a request. It is formatted only when the request is logged, which is rare.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Object {
     /// A name, or a path, in a directory.
@@ -31,7 +34,7 @@ pub enum Object {
         directory: u64,
         name: Box<[u8]>,
     },
-    /// An inode, after the word for its kind.
+    /// An inode id, preceded by a word for its kind, such as "file".
     Inode(&'static str, u64),
     Other(&'static str),
 }
@@ -50,36 +53,37 @@ impl fmt::Display for Object {
 
 static REFUSED: Mutex<BTreeMap<Arc<str>, Instant>> = Mutex::new(BTreeMap::new());
 
-/// Logs a change to the cluster of a kind that people make. `has_secret`: the request has the cluster secret in its header.
+/// Logs an administrative change to the cluster. `has_secret` is true if the request's header contains the
+/// cluster secret.
 pub fn changed(caller: &Caller, has_secret: bool, operation: &str, object: &str) {
     let (user, role) = sender(caller, has_secret);
     tracing::info!(target: "audit", user, role, operation, object, "audit: changed");
 }
 
-/// The user and the role under which a change is logged.
+/// Returns the user and the role under which a change is logged.
 pub fn sender(caller: &Caller, has_secret: bool) -> (&str, &'static str) {
     if has_secret { BY_SECRET } else { words(caller) }
 }
 
-/// Logs a refusal, but not each one of a caller that goes on asking.
+/// Logs a denied request. Repeated denials of the same caller are rate-limited.
 pub fn refused(caller: &Caller, operation: &str, object: &str) {
     refused_about(caller, operation, || object.to_owned());
 }
 
-/// `object` is called only if the refusal is logged.
+/// Logs a denied request, calling `object` only if the rate limit allows the line.
 fn refused_about(caller: &Caller, operation: &str, object: impl FnOnce() -> String) {
     let (user, role) = words(caller);
     if is_due(&mut REFUSED.lock(), user, Instant::now()) {
         let object = object();
-        // Strangers choose these words.
+        // Truncate both strings, because unauthenticated clients control them.
         let operation = shortened(operation);
         let object = cut(&object);
         tracing::warn!(target: "audit", user, role, operation, object, "audit: refused");
     }
 }
 
-/// Logs what became of a request about names or files in a closed cluster, if it was refused, or if it has made changes that only admins
-/// may make. `objects`: what was refused, or what was changed.
+/// Logs the outcome of a request about names or files in a closed cluster, if the request was denied or made
+/// changes that only admins may make. `objects` lists the targets that were denied or changed.
 pub fn answered<T: fmt::Display>(caller: &Caller, operation: &str, objects: &[T], error: Option<&pb::Error>) {
     match (caller, error) {
         (Caller::Anybody, _) => {}
@@ -89,24 +93,24 @@ pub fn answered<T: fmt::Display>(caller: &Caller, operation: &str, objects: &[T]
     }
 }
 
-/// Whether a request was refused because of who sent it.
+/// Returns whether `error` means that the caller was not authorized.
 pub fn is_refusal(error: &pb::Error) -> bool {
-    // All services have the same code for this.
+    // All services use the same error code for an unauthorized request.
     error.code == ShardError::Unauthorized.code()
 }
 
-/// A name in a directory, as an object.
+/// Returns the object for the entry `name` in `directory`.
 pub fn entry(directory: u64, name: &[u8]) -> Object {
     Object::Entry { directory, name: name.into() }
 }
 
-/// Names that lie in each other, the first one in a directory, as an object.
+/// Returns the object for the relative path with the components `names`, starting in `directory`.
 pub fn path<N: AsRef<[u8]>>(directory: u64, names: &[N]) -> Object {
     let names: Vec<&[u8]> = names.iter().map(N::as_ref).collect();
     Object::Entry { directory, name: names.join(&b'/').into() }
 }
 
-/// Several objects in one line.
+/// Formats several objects as one line.
 pub fn all<T: fmt::Display>(objects: &[T]) -> String {
     let named = objects.iter().take(OBJECTS_MAX).map(T::to_string).collect::<Vec<_>>().join(", ");
     match objects.len().saturating_sub(OBJECTS_MAX) {
@@ -115,8 +119,8 @@ pub fn all<T: fmt::Display>(objects: &[T]) -> String {
     }
 }
 
-/// As much of a text as a refusal has room for. Control characters stay, because the log escapes them: a refusal names an object as a
-/// change does.
+/// Truncates `text` to the length allowed for a denial. Control characters are kept, because the log escapes
+/// them, so an object is written in the same way in a denial as in a change.
 fn cut(text: &str) -> &str {
     let mut length = 0;
     let end = text.char_indices().find(|(_, character)| {
@@ -166,7 +170,7 @@ mod tests {
     fn a_refusal_names_its_object_as_a_change_does_but_not_at_any_length() {
         assert_eq!(cut("a\nb in directory"), "a\nb in directory");
         assert_eq!(cut(&"é".repeat(1000)), "é".repeat(REFUSED_CHARACTERS_MAX));
-        // In the log, each of them takes two.
+        // Each newline takes two characters in the log, because it is escaped.
         assert_eq!(cut(&"\n".repeat(1000)), "\n".repeat(REFUSED_CHARACTERS_MAX / 2));
     }
 

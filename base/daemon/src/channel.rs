@@ -9,7 +9,8 @@ use crate::server::{CONNECTION_WINDOW, FRAME_BYTES_MAX, STREAM_WINDOW};
 
 pub use eggs_wire::{AddressError, Channel};
 
-/// A connection is closed if the other host's kernel acknowledges nothing for both ping times together.
+/// Connection settings between daemons. A connection is closed if the other host's kernel acknowledges
+/// nothing for the sum of the two `ping` durations.
 const BETWEEN_DAEMONS: Purpose = Purpose {
     stream_window: STREAM_WINDOW,
     connection_window: CONNECTION_WINDOW,
@@ -18,12 +19,13 @@ const BETWEEN_DAEMONS: Purpose = Purpose {
     pings_idle: false,
 };
 
-/// A channel to `address` ("host:port"). It connects at the first request, and again when the connection breaks. While
-/// it cannot connect, requests fail within a second or two. A slow or frozen host keeps its connection for
-/// [`eggs_wire::SLOW_HOST_MAX`]. Without the `secret`, nothing is encrypted.
+/// Creates a channel to `address` ("host:port"). The channel connects on the first request, and reconnects
+/// when the connection breaks. While it cannot connect, requests fail within a second or two. A slow or
+/// frozen host keeps its connection for [`eggs_wire::SLOW_HOST_MAX`]. Without `secret`, the channel is not
+/// encrypted.
 ///
 /// # Errors
-/// Only if `address` is invalid. Must be called within a tokio runtime.
+/// Fails only if `address` is invalid. Must be called within a tokio runtime.
 pub fn connect(address: &str, secret: Option<&Secret>) -> Result<Channel, AddressError> {
     eggs_wire::connect_patiently(address, &BETWEEN_DAEMONS, secret.map(Secret::trust))
 }

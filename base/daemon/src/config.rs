@@ -1,9 +1,11 @@
-//! Settings: flags > `EGGS_*` environment > TOML file (`--config`) > defaults.
+//! Layered settings, in order of precedence: flags, `EGGS_*` environment variables, the TOML file
+//! (`--config`), defaults.
 //!
-//! Settings are declared once, as a clap derive struct. [`parse`] gives every long flag an environment variable
-//! (`--secret-file`: `EGGS_SECRET_FILE`) and a key in the file (`secret-file` or `secret_file`). The values of
-//! environment and file become clap's *default values*, so clap itself decides which one wins, and converts and checks
-//! them. Each value is first tried alone, so that the message about a bad one names its source.
+//! Settings are declared once, as a clap derive struct. [`parse`] gives every long flag an environment
+//! variable (`--secret-file`: `EGGS_SECRET_FILE`) and a key in the file (`secret-file` or `secret_file`).
+//! Values from the environment and the file become clap's *default values*, so clap itself applies the
+//! precedence, and converts and validates them. Each value is first parsed in isolation, so that the error
+//! for a bad value names its source.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -22,23 +24,23 @@ const PREFIX: &str = "EGGS_";
 /// Why the settings cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    /// `--help` or `--version`: not an error, the text to print.
+    /// Not a real error: `--help` or `--version` was given, and this is the text to print.
     #[error("{0}")]
     Display(Box<StyledStr>),
-    /// One line for people.
+    /// A setting is invalid. Holds a human-readable, one-line message.
     #[error("{0}")]
     Invalid(String),
 }
 
-/// The settings of this process. Prints a message and exits if there are none: with 0 after help, with 2 after an
-/// error.
+/// Parses the settings of this process. Prints the text and exits with status 0 if help was requested, or
+/// prints an error and exits with status 2 if the settings are invalid.
 pub fn parse<A: CommandFactory + FromArgMatches>() -> A {
     match try_parse(std::env::args_os(), &|name| std::env::var_os(name)) {
         Ok(settings) => settings,
         Err(ConfigError::Display(text)) => {
             use std::io::{IsTerminal, Write};
             let mut out = std::io::stdout();
-            // A reader such as `head` may have left.
+            // Ignore write errors, because a reader such as `head` may have exited.
             let _ = if out.is_terminal() { write!(out, "{}", text.ansi()) } else { write!(out, "{text}") };
             std::process::exit(0)
         }
@@ -49,10 +51,10 @@ pub fn parse<A: CommandFactory + FromArgMatches>() -> A {
     }
 }
 
-/// The settings that `args` (the program's name first) and the environment give.
+/// Parses the settings from `args` (starting with the program name) and the environment.
 ///
 /// # Errors
-/// An error in one line, or the text that `--help` or `--version` asked for.
+/// Returns a one-line error, or the text that `--help` or `--version` asked for.
 pub fn try_parse<A: CommandFactory + FromArgMatches>(
     args: impl IntoIterator<Item = impl Into<OsString>>,
     environment: &dyn Fn(&str) -> Option<OsString>,
@@ -78,7 +80,8 @@ pub fn try_parse<A: CommandFactory + FromArgMatches>(
     A::from_arg_matches(&matches).map_err(|error| from_clap(&error))
 }
 
-/// Refuses a setting without another one that it requires. Clap ignores default values for that, so it gets the layers as arguments.
+/// Rejects a setting that is given without another setting that it requires. Clap ignores default values in
+/// this check, so the values from the environment and the file are passed as arguments here.
 fn check_required(
     mut command: Command,
     mut args: Vec<OsString>,
@@ -93,10 +96,11 @@ fn check_required(
     }
 }
 
-/// For a subcommand, whose variables begin with `prefix`: the settings of environment and file that `given` lacks, as more arguments.
+/// Converts the settings from the environment and the file that `given` lacks into extra arguments. Used for
+/// a subcommand whose environment variables begin with `prefix`.
 ///
 /// # Errors
-/// An error in one line.
+/// Returns a one-line error if the file or a value is invalid.
 pub fn as_arguments(
     command: &Command,
     given: &ArgMatches,
@@ -112,7 +116,7 @@ pub fn as_arguments(
     Ok(missing_arguments(command, given, layers))
 }
 
-/// The values of the layers that no flag overrides.
+/// Returns the values in `layers` that no flag overrides, as command-line arguments.
 fn missing_arguments(
     command: &Command,
     given: &ArgMatches,
@@ -141,7 +145,7 @@ fn missing_arguments(
     arguments
 }
 
-/// The arguments that are settings: those with a long name.
+/// Returns the arguments that are settings, meaning that they have a long name.
 fn settings(command: &Command) -> impl Iterator<Item = &Arg> {
     command.get_arguments().filter(|arg| {
         arg.get_long().is_some() && !matches!(arg.get_id().as_str(), "help" | "version") && !is_display(arg)
@@ -164,7 +168,8 @@ fn variable(prefix: &str, arg: &Arg) -> String {
     format!("{prefix}{}", name.to_ascii_uppercase().replace('-', "_"))
 }
 
-/// The argument with the values of environment and file as its default, and with the name of its variable in the help.
+/// Makes the values from the environment or the file the default of `arg`, and adds the name of its
+/// environment variable to the help.
 fn with_layer(arg: Arg, values: Option<Vec<OsString>>) -> Arg {
     let note = format!("[env: {}]", variable(PREFIX, &arg));
     let help = arg.get_help().map(ToString::to_string).unwrap_or_default();
@@ -179,7 +184,8 @@ fn with_layer(arg: Arg, values: Option<Vec<OsString>>) -> Arg {
     }
 }
 
-/// `--config` from the command line, even if the rest of that is wrong, or from the environment.
+/// Returns the `--config` path from the command line, even if the other arguments are invalid, or else from
+/// the environment.
 fn file_path(
     command: &Command,
     args: &[OsString],
@@ -257,7 +263,8 @@ fn from_file(
     Ok(())
 }
 
-/// Expands `~/` in a path or a `PATH:CLASS`, since no shell reads the file. If the path exists as it is written, it stays: it may have data.
+/// Expands `~/` in a path or a `PATH:CLASS`, since no shell processes the file. A path that exists literally
+/// is left unchanged, because it may contain data.
 fn with_home(arg: &Arg, value: OsString, home: Option<OsString>) -> OsString {
     let is_path = arg.get_value_parser().type_id() == ValueParser::path_buf().type_id();
     let has_class = arg.get_value_names().is_some_and(|names| names == ["PATH:CLASS"]);
@@ -302,7 +309,7 @@ fn scalar(value: &toml::Value) -> Result<OsString, String> {
     }
 }
 
-/// Tries the values alone, so that the message about a bad one names its source.
+/// Parses `values` in isolation, so that the error for a bad value names its source.
 fn check(arg: &Arg, values: &[OsString], source: &str) -> Result<(), ConfigError> {
     if is_switch(arg) {
         return Ok(());
@@ -329,7 +336,7 @@ fn check(arg: &Arg, values: &[OsString], source: &str) -> Result<(), ConfigError
     Err(ConfigError::Invalid(format!("{source}: {}", line.replace(" for '--value <value>'", ""))))
 }
 
-/// Clap's error as one line: the first paragraph and the tip, without the usage.
+/// Formats a clap error as one line, keeping the first paragraph and the tip but not the usage.
 fn from_clap(error: &clap::Error) -> ConfigError {
     let text = error.render();
     if !error.use_stderr() {

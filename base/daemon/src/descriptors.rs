@@ -1,12 +1,14 @@
-//! File descriptors: each connection and each open file takes one, and 1,024 are the usual soft limit.
+//! The file descriptor limit. Each connection and each open file needs a descriptor, and the usual soft limit
+//! is 1,024.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// A daemon with many disks or clients needs more than this.
+/// A descriptor limit below this value causes a warning, because a daemon with many disks or clients needs
+/// more.
 const FEW: usize = 4096;
 
-/// Lets this process open as many files as it may, by raising its soft limit to the hard one. The low soft limit
-/// protects programs that use `select(2)`, and ours do not.
+/// Raises this process's soft limit on open files to the hard limit. The low soft limit exists to protect
+/// programs that use `select(2)`, which EggsFS does not use.
 pub fn raise_limit() {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     if current != maximum
@@ -22,7 +24,7 @@ pub fn raise_limit() {
     }
 }
 
-/// How many files this process may have open at once.
+/// Returns the maximum number of files that this process may have open.
 pub fn limit() -> usize {
     getrlimit(Resource::Nofile)
         .current

@@ -1,7 +1,8 @@
-//! Finds the storage below a path, so that the cluster knows which directories are lost together and which share their space.
+//! Identifies the storage behind a path, so that the cluster knows which directories fail together and which
+//! share their free space.
 //!
-//! [`Storage::of`] answers both questions, and [`shares`] compares its answers for the disks of one process. `kernel` has the rules for
-//! each kind of device and file system.
+//! [`BackingStorage::of`] answers both questions, and [`shares`] compares the results for the disks of one
+//! process. The `kernel` module has the rules for each kind of device and file system.
 
 mod kernel;
 
@@ -10,10 +11,12 @@ use std::path::Path;
 
 use kernel::Kernel;
 
-/// It differs between machines. All containers of one machine share it, unlike `/etc/machine-id`.
+/// Path of the kernel's boot id, which differs between machines. Unlike `/etc/machine-id`, it is the same in
+/// all containers on one machine.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
-/// The storage below a directory. Each set has one name, except below a mergerfs. The default is unknown storage, which shares nothing.
+/// The storage behind a directory. Each set holds exactly one name, except on a mergerfs. The default value
+/// stands for unknown storage, which is shared with no other disk.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Storage {
     /// The contents of [`BOOT_ID`]. The names below are unique only within one boot.
@@ -22,19 +25,19 @@ pub struct Storage {
     drives: BTreeSet<String>,
     /// The file systems whose used space `statvfs` reports.
     file_systems: BTreeSet<String>,
-    /// The pools whose free space `statvfs` reports. Only on ZFS do several file systems have one pool.
+    /// The pools whose free space `statvfs` reports. Only on ZFS can several file systems share one pool.
     pools: BTreeSet<String>,
 }
 
 impl Storage {
-    /// Asks the kernel about a path. This blocks if the file system hangs.
+    /// Asks the kernel for the storage behind `path`. Blocks if the file system hangs.
     pub fn of(path: &Path) -> Storage {
         let storage = Kernel::new(Path::new("/")).storage_of(path).unwrap_or_default();
         Storage { boot: std::fs::read_to_string(BOOT_ID).ok(), ..storage }
     }
 
-    /// A number that is equal for paths on one physical device, in all processes and containers of this machine until it restarts, and
-    /// differs between machines. It is 0 if the device is not known.
+    /// Returns a number that identifies the physical device, or 0 if the device is unknown. The number is the
+    /// same in all processes and containers on this machine until it reboots, and differs between machines.
     pub fn device(&self) -> u64 {
         self.number(self.drives.first())
     }
@@ -47,7 +50,7 @@ impl Storage {
     }
 }
 
-/// The [`Storage::device`] of a path.
+/// Returns the [`BackingStorage::device`] of a path.
 pub fn of(path: &Path) -> u64 {
     Storage::of(path).device()
 }
@@ -57,29 +60,31 @@ pub fn of(path: &Path) -> u64 {
 pub struct Tenant {
     /// The last known storage of the disk.
     pub storage: Storage,
-    /// A disk that is not open keeps its drive, but gets no part of the space.
+    /// Whether the disk is open. A disk that is not open still counts as being on its drive, but gets no
+    /// share of the space.
     pub is_open: bool,
 }
 
 /// One disk's part of the storage that it shares with others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Share {
-    /// Like [`Storage::device`], but also equal for all disks that a mergerfs connects.
+    /// Like [`BackingStorage::device`], but also equal for all disks that a mergerfs connects.
     pub device: u64,
-    /// A number like `device` for the pool of the free space. The registry uses it to divide that space between processes.
+    /// Identifies the pool that provides the free space, in the same way as `device` identifies the device.
+    /// The registry uses it to divide that space between processes.
     pub pool: u64,
     file_system_tenants: u64,
     pool_tenants: u64,
 }
 
 impl Share {
-    /// The disk's part of the free space that its file system reports.
+    /// Returns the disk's share of the free space that its file system reports.
     pub fn free_bytes(self, free_bytes: u64) -> u64 {
         free_bytes / self.pool_tenants
     }
 
-    /// The disk's part of the capacity that its file system reports. The capacity of a ZFS dataset is its own used space plus the free
-    /// space of the pool, so the two parts are divided separately.
+    /// Returns the disk's share of the capacity that its file system reports. The capacity of a ZFS dataset
+    /// is its own used space plus the free space of the pool, so the two parts are divided separately.
     pub fn capacity_bytes(self, capacity_bytes: u64, free_bytes: u64) -> u64 {
         let free_bytes = free_bytes.min(capacity_bytes);
         let file_system = u128::from(self.file_system_tenants);
@@ -89,8 +94,8 @@ impl Share {
     }
 }
 
-/// Returns the share of each disk, in order. The sum of the shares counts no space twice. It is too low if a mergerfs has both branches
-/// that other disks use and branches that they do not use.
+/// Returns the share of each disk, in order. The sum of the shares counts no space twice. It is too low if a
+/// mergerfs has both branches that other disks use and branches that they do not use.
 pub fn shares(tenants: &[Tenant]) -> Vec<Share> {
     let count = |storage: &Storage, names: fn(&Storage) -> &BTreeSet<String>| {
         let is_sharing =
@@ -106,7 +111,8 @@ pub fn shares(tenants: &[Tenant]) -> Vec<Share> {
     tenants.iter().map(share).collect()
 }
 
-/// Returns the drives below `storage` and below every disk that shares a drive with it, directly or through other disks.
+/// Returns the drives below `storage` and below every disk that shares a drive with it, directly or through
+/// other disks.
 fn connected_drives(storage: &Storage, tenants: &[Tenant]) -> BTreeSet<String> {
     let mut drives = storage.drives.clone();
     let all = || tenants.iter().map(|tenant| &tenant.storage.drives);

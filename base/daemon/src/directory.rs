@@ -1,7 +1,7 @@
-//! A daemon's data directory: which process has it open, and what it belongs to.
+//! A daemon's data directory: its lock, and the record of which service and cluster it belongs to.
 //!
-//! `LOCK` is held with flock(2) while a process has the directory open, and contains its process id for people.
-//! `FORMAT` describes the directory:
+//! `LOCK` is held with flock(2) while a process has the directory open, and contains the process id for the
+//! operator's information. `FORMAT` describes the directory:
 //!
 //! ```text
 //! eggsfs 2                                    magic and format version: line 1 never changes its form
@@ -11,14 +11,14 @@
 //! crc 89abcdef                                CRC-32 (ISO-HDLC) of the lines above
 //! ```
 //!
-//! `FORMAT` is replaced as a whole (written under another name, synced, renamed), so it is never incomplete.
+//! `FORMAT` is replaced atomically (written under another name, synced, renamed), so it is never incomplete.
 //!
-//! A new directory has version 2, which programs since 0.1.0 read. It gets a later version once it may have contents that
-//! the older ones of these programs do not understand ([`DataDirectory::close_below`]).
+//! A new directory has version 2, which every release since 0.1.0 can read. The version is raised once the
+//! directory may have contents that older releases do not understand ([`DataDirectory::close_below`]).
 //!
-//! A store whose log is damaged is put aside ([`DataDirectory::put_aside`]): its files move to `damaged-<store>/`, and
-//! the directory continues as another store. If there is such a folder for the id that `FORMAT` still has, the move was
-//! interrupted, and the next opening finishes it.
+//! A store whose log is damaged is moved aside ([`DataDirectory::put_aside`]): its files move to
+//! `damaged-<store>/`, and the directory continues as a new store. If such a folder exists for the id that is
+//! still in `FORMAT`, the move was interrupted, and the next open finishes it.
 
 use std::fmt;
 use std::fs::{File, OpenOptions, TryLockError};
@@ -34,22 +34,25 @@ const LOCK: &str = "LOCK";
 const FORMAT: &str = "FORMAT";
 const FORMAT_NEW: &str = "FORMAT.new";
 const MAGIC: &str = "eggsfs";
-/// mkfs makes this folder, so a new file system counts as empty.
+/// A directory that mkfs creates. It is ignored, so that a new file system counts as empty.
 const LOST_AND_FOUND: &str = "lost+found";
-/// The files of a store: the log, and what is useless without it. Also everything that begins with [`STATE`] …
+/// The files of a store: the log, and the files that are useless without it. All names that begin with
+/// [`STATE`] belong to the store too, except for `STATE_ASIDE`.
 const STORE: [&str; 4] = ["log", "log.written", "written.boot", "snapshots"];
 const STATE: &str = "state";
-/// … except a state that was put aside before.
+/// Name prefix of a state that was moved aside earlier, which does not count as one of the store's files.
 const STATE_ASIDE: &str = "state.damaged";
-/// The format of a new directory, and the oldest one that this build reads: before it, directories had no store id.
+/// The format version of a new directory, and the oldest version that this build reads. Earlier versions had
+/// no store id.
 const FORMAT_VERSION_MIN: u32 = 2;
 const FORMAT_BYTES_MAX: u64 = 4096;
-/// A new directory needs a file system of 1 GiB, which reports a little less (DA-10).
+/// Minimum reported capacity of the file system for a new directory. The requirement is 1 GiB, but a file
+/// system of that size reports a little less (DA-10).
 const CAPACITY_BYTES_MIN: u64 = 900 << 20;
 const LOCK_TRIES: u32 = 10;
 const LOCK_PAUSE: Duration = Duration::from_millis(50);
 
-/// An open data directory. Dropping it lets others open it.
+/// An open data directory. Dropping it releases the lock.
 #[derive(Debug)]
 pub struct DataDirectory {
     path: PathBuf,
@@ -58,16 +61,17 @@ pub struct DataDirectory {
 }
 
 impl DataDirectory {
-    /// Opens the directory for a service of this `kind` (one word). Makes it if it does not exist, and accepts an empty
-    /// one.
+    /// Opens the directory for a service of this `kind` (one word). Creates the directory if it does not
+    /// exist, and accepts an empty directory.
     ///
     /// # Errors
-    /// See [`Problem`]; nothing in a refused directory is changed (DA-1).
+    /// See [`Problem`]. A rejected directory is left unchanged (DA-1).
     pub fn open(path: &Path, kind: &str) -> Result<DataDirectory, DirectoryError> {
         debug_assert!(!kind.is_empty() && kind.bytes().all(|byte| byte.is_ascii_lowercase()), "{kind}");
         let error = |problem| DirectoryError { path: path.to_owned(), problem };
         let io = |source| error(Problem::Io(source));
-        // Checked before the lock is taken, too, since no lock file may appear in a foreign folder.
+        // Check once before taking the lock as well, so that no lock file is created in an unrelated
+        // directory.
         if !look(path, kind).map_err(error)? {
             std::fs::create_dir_all(path).map_err(io)?;
         }
@@ -94,19 +98,20 @@ impl DataDirectory {
         Ok(directory)
     }
 
-    /// The cluster that a directory of this `kind` belongs to; `None` for a new or missing one. Only reads: takes no
-    /// lock and changes nothing.
+    /// Returns the cluster that a directory of this `kind` belongs to, or `None` if the directory is new or
+    /// missing. Takes no lock and changes nothing.
     ///
     /// # Errors
-    /// As [`DataDirectory::open`], but the directory may be in use.
+    /// Fails like [`DataDirectory::open`], except that the directory may be in use.
     pub fn peek(path: &Path, kind: &str) -> Result<Option<ClusterId>, DirectoryError> {
         Ok(peek_format(path, kind)?.and_then(|format| format.cluster))
     }
 
-    /// The id of the replicas in a directory of this `kind`; `None` for a new or missing one. Only reads.
+    /// Returns the store id of a directory of this `kind`, or `None` if the directory is new or missing.
+    /// Changes nothing.
     ///
     /// # Errors
-    /// As [`DataDirectory::peek`].
+    /// Fails like [`DataDirectory::peek`].
     pub fn peek_store(path: &Path, kind: &str) -> Result<Option<StoreId>, DirectoryError> {
         Ok(peek_format(path, kind)?.map(|format| format.store))
     }
@@ -115,18 +120,19 @@ impl DataDirectory {
         &self.path
     }
 
-    /// The cluster it belongs to; `None` for a new one.
+    /// Returns the cluster that the directory belongs to, or `None` if it has not joined a cluster yet.
     pub fn cluster(&self) -> Option<ClusterId> {
         self.format.cluster
     }
 
-    /// The id of the replicas in it.
+    /// Returns the store id, which identifies the replicas in this directory.
     pub fn store(&self) -> StoreId {
         self.format.store
     }
 
-    /// Tells this directory from copies of it, and stays when it is renamed: the time when its file system made it, or else its inode.
-    /// It is never 0, which stands for a store that has not reported.
+    /// Returns a fingerprint that distinguishes this directory from copies of it and survives renames: its
+    /// creation time, or else its inode number. Never returns 0, which stands for a store that has not
+    /// reported.
     pub fn birthmark(&self) -> u64 {
         let Ok(found) = self.path.metadata() else { return 1 };
         let born = found.created().ok().and_then(|born| born.duration_since(std::time::UNIX_EPOCH).ok());
@@ -136,40 +142,43 @@ impl DataDirectory {
         }
     }
 
-    /// Programs below this level refuse it; 0 if none does.
+    /// Returns the feature level below which programs refuse to open this directory, or 0 if there is no such
+    /// restriction.
     pub fn closed_below(&self) -> u32 {
         FORMATS.iter().rfind(|(_, version)| *version <= self.format.version).map_or(0, |(level, _)| *level)
     }
 
-    /// Makes programs below `level` refuse the directory from now on, durably. Returns false if they do already.
+    /// Durably raises the format version, so that programs below the feature level `level` refuse to open the
+    /// directory. Returns false if they already do.
     ///
     /// # Errors
-    /// If it cannot be written.
+    /// Fails if `FORMAT` cannot be written.
     pub fn close_below(&mut self, level: u32) -> Result<bool, DirectoryError> {
         let due = FORMATS.iter().rfind(|(of, version)| *of <= level && *version > self.format.version);
         let Some(&(_, version)) = due else { return Ok(false) };
         self.change(Format { version, ..self.format.clone() }).map(|()| true)
     }
 
-    /// Moves all files of the store into a folder, which is returned, and makes the directory another store of the same
-    /// cluster, durably. The old id is never used again (DA-6): a voter that has forgotten its promises could let two
-    /// leaders be elected. No process may have the files open.
+    /// Moves all files of the store into a subdirectory, and durably turns this directory into a new store of
+    /// the same cluster. Returns the subdirectory's path. The old id is never used again (DA-6), because a
+    /// voter that has forgotten its promises could let two leaders be elected. No process may have the files
+    /// open.
     ///
     /// # Errors
-    /// If something cannot be moved or written. The next opening or call continues where this one ended.
+    /// Fails if a file cannot be moved or written. The next open or call resumes the move.
     pub fn put_aside(&mut self) -> Result<PathBuf, DirectoryError> {
         let aside = self.aside();
         let path = self.path.clone();
         let io = |source| DirectoryError { path: path.clone(), problem: Problem::Io(source) };
         std::fs::create_dir_all(&aside).map_err(io)?;
-        // If this is interrupted from here on, the next opening finishes it.
+        // If the move is interrupted after this sync, the next open finishes it.
         sync(&self.path).map_err(io)?;
         for name in store_files(&self.path).map_err(io)? {
             std::fs::rename(self.path.join(&name), aside.join(&name)).map_err(io)?;
         }
         sync(&aside).map_err(io)?;
         sync(&self.path).map_err(io)?;
-        // The new id comes last: together with the old log, it would vote with that.
+        // Write the new id last. Otherwise the new store could find the old log and vote based on it.
         let store = new_store().map_err(io)?;
         self.change(Format { store, ..self.format.clone() })?;
         Ok(aside)
@@ -186,10 +195,10 @@ impl DataDirectory {
         Ok(())
     }
 
-    /// Makes the directory part of `cluster`, durably. Does nothing if it is already.
+    /// Durably assigns the directory to `cluster`. Does nothing if it already belongs to that cluster.
     ///
     /// # Errors
-    /// If it belongs to another cluster, or cannot be written.
+    /// Fails if the directory belongs to another cluster or cannot be written.
     pub fn claim(&mut self, cluster: ClusterId) -> Result<(), DirectoryError> {
         match self.format.cluster {
             Some(own) if own == cluster => Ok(()),
@@ -202,17 +211,17 @@ impl DataDirectory {
     }
 }
 
-/// The right to use a directory, held until dropped or the process ends, however it ends.
+/// An exclusive lock on a directory, held until it is dropped or the process exits for any reason.
 #[derive(Debug)]
 pub struct Lock {
     _file: File,
 }
 
 impl Lock {
-    /// Locks `directory` through its `LOCK` file, which is made if it does not exist.
+    /// Locks `directory` through its `LOCK` file, which is created if it does not exist.
     ///
     /// # Errors
-    /// [`Problem::InUse`] if another process, or another part of this one, holds the lock.
+    /// Returns [`Problem::InUse`] if another process, or another part of this process, holds the lock.
     pub fn take(directory: &Path) -> Result<Lock, DirectoryError> {
         let error = |problem| DirectoryError { path: directory.to_owned(), problem };
         let mut file = OpenOptions::new()
@@ -224,7 +233,7 @@ impl Lock {
             .map_err(|source| error(Problem::Io(source)))?;
         let mut locked = file.try_lock();
         for _ in 0..LOCK_TRIES {
-            // A killed process may take a moment to end.
+            // A killed process may take a moment to exit.
             if !matches!(locked, Err(TryLockError::WouldBlock)) {
                 break;
             }
@@ -240,16 +249,17 @@ impl Lock {
                 return Err(error(Problem::InUse { process: text.trim().parse().ok() }));
             }
         }
-        // For people only: a failure to write it harms nothing.
+        // The process id is only informational, so a failure to write it is harmless.
         let _ = file.set_len(0).and_then(|()| writeln!(file, "{}", std::process::id()));
         Ok(Lock { _file: file })
     }
 }
 
-/// Gives a directory that has its contents already a new `FORMAT`, durably. It must hold no store, whose id would change.
+/// Durably writes a new `FORMAT` to a directory that already has its contents. The directory must not hold a
+/// store, because the store's id would change.
 ///
 /// # Errors
-/// If it cannot be written.
+/// Fails if the file cannot be written.
 pub fn label(path: &Path, kind: &str, cluster: ClusterId) -> Result<(), DirectoryError> {
     let io = |source| DirectoryError { path: path.to_owned(), problem: Problem::Io(source) };
     let store = new_store().map_err(io)?;
@@ -257,12 +267,13 @@ pub fn label(path: &Path, kind: &str, cluster: ClusterId) -> Result<(), Director
     write_format(path, &format).and_then(|()| sync_parent(path)).map_err(io)
 }
 
-/// Whether these bytes are no `FORMAT` file of any version.
+/// Returns true if `bytes` is not a valid `FORMAT` file of any version.
 pub fn is_damaged_format(bytes: &[u8]) -> bool {
     matches!(decode(bytes), Err(Problem::NotOurs | Problem::Damaged))
 }
 
-/// The free bytes and the size of the file system that holds `directory`. One that does not tell counts as endless.
+/// Returns the free bytes and the size of the file system that holds `directory`. A file system that reports
+/// no size counts as unlimited.
 pub fn free_and_capacity(directory: &Path) -> io::Result<(u64, u64)> {
     let stat = rustix::fs::statvfs(directory)?;
     if stat.f_blocks == 0 {
@@ -271,7 +282,7 @@ pub fn free_and_capacity(directory: &Path) -> io::Result<(u64, u64)> {
     Ok((stat.f_bavail.saturating_mul(stat.f_frsize), stat.f_blocks.saturating_mul(stat.f_frsize)))
 }
 
-/// Whether the directory exists and may be used. Changes nothing.
+/// Checks that the directory may be used, and returns whether it exists. Changes nothing.
 fn look(path: &Path, kind: &str) -> Result<bool, Problem> {
     let entries = match std::fs::read_dir(path) {
         Ok(entries) => entries,
@@ -301,7 +312,7 @@ fn peek_format(path: &Path, kind: &str) -> Result<Option<Format>, DirectoryError
     format.map_err(|problem| DirectoryError { path: path.to_owned(), problem })
 }
 
-/// The names of the files and folders of the store in a directory.
+/// Returns the names of the store's files and subdirectories in `directory`.
 fn store_files(directory: &Path) -> io::Result<Vec<String>> {
     let is_of_store =
         |name: &String| STORE.contains(&&**name) || name.starts_with(STATE) && !name.starts_with(STATE_ASIDE);
@@ -393,29 +404,29 @@ pub(crate) fn sync_parent(path: &Path) -> io::Result<()> {
     sync(parent)
 }
 
-/// A data directory was refused: one line that names it and says what to do.
+/// A data directory was rejected. The message is one line that names the directory and says what to do.
 #[derive(Debug)]
 pub struct DirectoryError {
     pub path: PathBuf,
     pub problem: Problem,
 }
 
-/// Why a directory was refused.
+/// Why a directory was rejected.
 #[derive(Debug)]
 pub enum Problem {
-    /// Another process has it open.
+    /// Another process has the directory open.
     InUse {
         process: Option<u32>,
     },
-    /// A newer build wrote it.
+    /// The directory was written by a newer build.
     NewerFormat {
         version: u32,
     },
-    /// A build that is too old wrote it.
+    /// The directory was written by a build that is too old.
     OlderFormat {
         version: u32,
     },
-    /// It is the directory of another kind of service.
+    /// The directory belongs to another kind of service.
     AnotherKind {
         own: String,
         wanted: String,
@@ -424,16 +435,16 @@ pub enum Problem {
         own: ClusterId,
         wanted: ClusterId,
     },
-    /// It has files in it and no `FORMAT`.
+    /// The directory contains files but no `FORMAT`.
     Foreign {
         example: String,
     },
-    /// Its `FORMAT` is that of another program.
+    /// The `FORMAT` file belongs to another program.
     NotOurs,
-    /// Its `FORMAT` has a wrong CRC, or lines that make no sense.
+    /// The `FORMAT` file has a wrong CRC or malformed lines.
     Damaged,
     NotADirectory,
-    /// It is new, and its file system is too small.
+    /// The directory is new, and its file system is too small.
     TooSmall,
     Io(io::Error),
 }
@@ -605,7 +616,8 @@ mod tests {
         }
     }
 
-    /// 0.1.0 reads no version after 2, and 0.2.0 none after 3, as the test above shows for this build.
+    /// 0.1.0 rejects format versions after 2, and 0.2.0 rejects versions after 3, just as this build rejects
+    /// versions newer than its own.
     #[test]
     fn a_directory_that_is_closed_to_older_programs_stays_closed() {
         let root = tempfile::tempdir().unwrap();
@@ -661,8 +673,8 @@ mod tests {
         assert_eq!((directory.cluster(), directory.store()), (Some(CLUSTER), new));
     }
 
-    /// DA-6: wherever the move is interrupted, the next opening ends with all files of the old store aside and another
-    /// id. It never ends with the old id and only some of the files.
+    /// DA-6: wherever the move is interrupted, the next open moves all files of the old store aside and
+    /// assigns a new id. The directory never keeps the old id with only some of the files.
     #[test]
     fn a_move_that_was_cut_short_is_finished() {
         for moved in 0..=FOLDERS.len() {

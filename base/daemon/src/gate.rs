@@ -1,9 +1,11 @@
-//! Whether the cluster is closed, and whose passes are good.
+//! Tracks whether the cluster is closed (requires authentication), and which passes (access tokens) are
+//! valid.
 //!
-//! All parts of a process share it through the cluster [`Secret`](crate::Secret). It follows what the registry says, and needs no
-//! registry and no clock to check a pass (WI-10).
+//! All parts of a process share this state through the cluster [`Secret`](crate::Secret). The state follows
+//! the registry's reports, and checking a pass needs neither the registry nor a clock (WI-10).
 //!
-//! That the cluster is closed or upgraded is remembered with the secret, so that a process knows it while the registry is away.
+//! The facts that the cluster is closed or upgraded are stored with the secret, so that a process knows them
+//! while the registry is unreachable.
 
 use std::fmt;
 use std::path::Path;
@@ -19,24 +21,26 @@ use parking_lot::RwLock;
 
 use crate::secret::{remember_closed, remember_upgraded};
 
-/// What a process knows of who may use its cluster.
+/// A process's view of who may access its cluster.
 pub struct Gate {
     trust: Trust,
-    /// Passes are signed with it.
+    /// The key that signs passes.
     key: Key,
-    /// Tickets are sealed with it.
+    /// The key that seals tickets.
     ticket_key: ticket::Key,
     known: RwLock<Known>,
-    /// The file of the secret. `None`: this process got it from no file.
+    /// Path of the secret file, or `None` if this process did not read the secret from a file.
     file: Option<Arc<Path>>,
-    /// Each connection has a clone over which another host asks in plain text.
+    /// Counts plain-text connections. Each connection on which another host sends plain-text requests holds a
+    /// clone.
     plain: Arc<()>,
 }
 
 #[derive(Default)]
 struct Known {
     access: pb::Access,
-    /// The epoch that the list of removed users is from. A pass may have shown a newer one.
+    /// The epoch of the list of removed users. `access.epoch` may be newer, because it is also learned from
+    /// passes.
     listed: u64,
 }
 
@@ -54,7 +58,8 @@ impl Gate {
         }
     }
 
-    /// A request of a caller with grants has it among its extensions, too.
+    /// Returns the key that seals tickets. Requests from callers with grants also carry this key in their
+    /// extensions.
     pub fn ticket_key(&self) -> ticket::Key {
         self.ticket_key
     }
@@ -63,8 +68,8 @@ impl Gate {
         &self.trust
     }
 
-    /// Takes in what a replica of the registry says. It may be behind, so a closed cluster stays closed, and no epoch or removed user
-    /// is forgotten.
+    /// Merges the access state reported by a registry replica. The replica may be behind, so a closed cluster
+    /// stays closed, and no epoch or removed user is forgotten.
     pub fn learn(&self, access: &pb::Access) {
         let mut known = self.known.write();
         if access.epoch > known.listed {
@@ -86,18 +91,20 @@ impl Gate {
         }
     }
 
-    /// Takes in that the cluster is closed, where nothing else is known of it.
+    /// Records that the cluster is closed, for callers that have no other access state.
     pub fn learn_closed(&self) {
         self.learn(&pb::Access { closed: true, ..pb::Access::default() });
     }
 
-    /// Takes in a level that the cluster has reached. From the first one on, a port that answers as 0.1.0 would gets no secret (WI-14).
+    /// Records a feature level that the cluster has reached. From the first level on, the secret is no longer
+    /// sent to a port that behaves like 0.1.0 (WI-14).
     pub fn learn_level(&self, level: u32) {
         if self.trust.learn_level(level)
             && let Some(file) = &self.file
             && let Err(error) = remember_upgraded(file)
         {
-            // This is no warning, because a store also knows it from its data directory, and a closed cluster does not need it.
+            // Not logged as a warning, because a store also learns the level from its data directory, and a
+            // closed cluster does not need the record.
             tracing::info!(%error, file = %file.display(), "cannot record beside the secret that no store of 0.1.0 is left");
         }
     }
@@ -113,7 +120,7 @@ impl Gate {
         }
     }
 
-    /// What is known here.
+    /// Returns the access state that this process has cached.
     pub fn access(&self) -> pb::Access {
         pb::Access { closed: self.is_closed(), ..self.known.read().access.clone() }
     }
@@ -122,20 +129,23 @@ impl Gate {
         self.trust.is_closed()
     }
 
-    /// A connection keeps this while another host asks in plain text over it.
+    /// Returns a guard that a connection holds while another host sends plain-text requests on it.
     pub(crate) fn speaks_plain(&self) -> Arc<()> {
         Arc::clone(&self.plain)
     }
 
-    /// Over how many connections to this process other hosts ask in plain text. They are refused once the cluster is closed.
+    /// Returns the number of connections on which other hosts send plain-text requests to this process. Such
+    /// requests are rejected once the cluster is closed.
     pub fn plain_connections(&self) -> usize {
         Arc::strong_count(&self.plain) - 1
     }
 
-    /// Reads a pass. `None`: it has ended, or no daemon of the cluster has signed it.
+    /// Verifies and decodes a pass. Returns `None` if the pass has expired or was not signed by a daemon of
+    /// this cluster.
     pub fn open(&self, pass: &str) -> Option<Pass> {
         let pass = Pass::open(pass, &self.key)?;
-        // The registry signs passes with its present epoch, and this process may know an older one. Passes of daemons have no epoch.
+        // The registry signs passes with its current epoch, which may be newer than the epoch that this
+        // process knows. Daemon passes have no epoch.
         if pass.role != Role::Daemon && pass.epoch > self.known.read().access.epoch {
             let mut known = self.known.write();
             known.access.epoch = known.access.epoch.max(pass.epoch);
@@ -143,20 +153,21 @@ impl Gate {
         self.is_good(&pass).then_some(pass)
     }
 
-    /// Whether a pass that was good before has not ended since.
+    /// Returns whether a previously verified pass is still valid.
     pub fn is_good(&self, pass: &Pass) -> bool {
         pass.is_good(&self.known.read().access)
     }
 
-    /// A good pass with the epoch of the list of removed users, which does not have its user. The registry lists a user who is removed
-    /// later for as long as the new pass lasts, so a pass that is renewed in every epoch still ends with its user.
+    /// Renews a valid pass to the epoch of the list of removed users, which does not contain the pass's user.
+    /// If the user is removed later, the registry lists the user for as long as the new pass lasts. A pass
+    /// that is renewed in every epoch therefore still becomes invalid when its user is removed.
     pub fn renewed(&self, pass: &Pass) -> Option<Pass> {
         let known = self.known.read();
         pass.is_good(&known.access).then(|| Pass { epoch: pass.epoch.max(known.listed), ..pass.clone() })
     }
 }
 
-/// Without the key (DA-5).
+/// Omits the keys (DA-5).
 impl fmt::Debug for Gate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Gate").field("access", &self.access()).finish_non_exhaustive()
@@ -190,7 +201,7 @@ mod tests {
         }
         gate.learn(&access(true, 5, &[1, 2]));
         assert_eq!(gate.access(), access(true, 5, &[1, 2]));
-        // The last passes of the first user have ended.
+        // The last passes of user 1 have expired, so the registry no longer lists that user.
         gate.learn(&access(true, 6, &[2]));
         assert_eq!(gate.access(), access(true, 6, &[2]));
     }
@@ -202,13 +213,14 @@ mod tests {
         assert!(gate.open(&pass(1, 5)).is_none() && gate.open("ann").is_none());
         let old = gate.open(&pass(2, 2)).unwrap();
         assert!(gate.open(&pass(2, 1)).is_none());
-        // The registry has counted on, and a user knows it first. The list of removed users stays.
+        // The registry has advanced the epoch, and the gate first learns of it from a user's pass. The list
+        // of removed users is unchanged.
         assert!(gate.open(&pass(3, 6)).is_some());
         assert_eq!(gate.access(), access(true, 6, &[1]));
         assert!(!gate.is_good(&old));
         gate.learn(&access(true, 6, &[3]));
         assert_eq!(gate.access(), access(true, 6, &[3]));
-        // A daemon's pass does not end, and says nothing of epochs.
+        // A daemon's pass never expires, and does not affect the epoch.
         assert!(gate.open(&Pass::of_daemon().sign(&pass::key(&SECRET))).is_some());
         assert_eq!(gate.access().epoch, 6);
     }

@@ -1,27 +1,31 @@
-//! What the shells of all daemons have in common: configuration, logs, the data directory, the port, shutdown.
+//! Code shared by all daemons: configuration, logging, the data directory, the server port and shutdown.
 //!
-//! Nothing here knows what a service does. A daemon's `main` is short: [`run`] parses the settings and sets up logs,
-//! signals and the runtime. The daemon then opens its service, binds the port, serves until it should stop, and stops
-//! the service.
+//! This crate is independent of what any service does. A daemon's `main` is short: [`run`] parses the
+//! settings and sets up logging, signals and the runtime. The daemon then opens its service, binds the port,
+//! serves until it should stop, and stops the service.
 //!
 //! Invariants of this crate:
 //!
-//! - **DA-1** A directory that does not belong to this service (another kind, cluster or newer format, or other files)
-//!   is refused before anything in it is changed ([`directory`]).
-//! - **DA-2** Two processes never have one data directory open ([`directory`]).
-//! - **DA-3** Whatever bytes arrive on the port, they can harm only the connection that brought them ([`server`]):
-//!   sizes, counts and waits of every connection are bounded, and so is what strangers and slow readers hold together.
+//! - **DA-1** A directory that does not belong to this service (another kind, another cluster, a newer
+//!   format, or unrelated files) is rejected before anything in it is changed ([`directory`]).
+//! - **DA-2** Two processes never have the same data directory open ([`directory`]).
+//! - **DA-3** Bytes that arrive on the port can harm only the connection that carried them ([`server`]).
+//!   Sizes, counts and wait times are bounded for every connection, and so are the total resources held by
+//!   unauthenticated clients and slow readers.
 //! - **DA-4** A panic ends the daemon: it is logged, and the process aborts ([`logging`]).
 //! - **DA-5** The cluster secret never appears in logs, errors or debug output ([`secret`]).
-//! - **DA-6** The id of a store is used with everything that the store wrote, or never again. So a store that was
-//!   emptied or put aside comes back under another id ([`directory`]).
-//! - **DA-7** In a closed cluster, a port passes on no gRPC request of a stranger, except to the registry, which checks them itself
-//!   ([`server`]).
-//! - **DA-8** A web page can make no gRPC call, also in an open cluster, and no cookie counts for one ([`server`]).
-//! - **DA-9** systemd's watchdog is fed while the runtime and every consensus thread make progress, and only then ([`watchdog`]).
-//! - **DA-10** A new data directory is made only on a file system of 1 GiB or more. One that exists opens on any ([`directory`]).
+//! - **DA-6** A store id is used either with all the data that the store wrote, or never again. A store that
+//!   was emptied or moved aside therefore comes back under a new id ([`directory`]).
+//! - **DA-7** In a closed cluster, a port passes unauthenticated gRPC requests only to the registry, which
+//!   checks them itself ([`server`]).
+//! - **DA-8** A web page cannot make gRPC calls, even in an open cluster, and cookies never authenticate a
+//!   gRPC call ([`server`]).
+//! - **DA-9** systemd's watchdog is fed if and only if the runtime and every consensus thread make progress
+//!   ([`watchdog`]).
+//! - **DA-10** A new data directory is created only on a file system of 1 GiB or more. An existing directory
+//!   opens on a file system of any size ([`directory`]).
 //!
-//! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
+//! Items added to this crate after 0.3.0 are internal, unless `client/api.txt` lists them.
 
 pub mod args;
 pub mod audit;
@@ -47,10 +51,12 @@ pub mod systemd;
 pub mod watchdog;
 
 pub use directory::DataDirectory;
-/// For functions that other crates await: an unboxed future would be compiled again in each of them.
+/// The return type of async functions that other crates await. An unboxed future would be compiled again in
+/// each of those crates.
 pub use futures_util::future::BoxFuture;
-/// The global allocator of our programs: sled allocates pages and messages of many sizes, for which that of glibc is slow (ADR 0010).
-/// Each program installs it, so that a program that embeds a cluster can choose its own.
+/// The global allocator of the EggsFS programs. sled allocates pages and messages of many sizes, for which
+/// glibc's allocator is slow (ADR 0010). Each program installs the allocator itself, so that a program that
+/// embeds a cluster can choose its own.
 pub use mimalloc::MiMalloc as Allocator;
 #[doc(hidden)]
 pub use reach::is_foreign_address;

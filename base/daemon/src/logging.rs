@@ -1,39 +1,42 @@
-//! Logs to stderr, and the end of a process that panics.
+//! Logging to stderr, and aborting the process on a panic.
 
 use std::io::IsTerminal;
 
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 
-/// The level of a daemon whose settings name none.
+/// The default log level of a daemon.
 pub const USUAL_LEVEL: &str = "info";
-/// What is logged at every level: the audit log, and the panics that this module reports.
+/// Filter directives that apply at every log level. They enable the audit log and the panics that this module
+/// reports.
 const ALWAYS: &str = concat!("audit=info,", module_path!(), "=error");
-/// `s3s` logs every request that it refuses as an error, and at the level debug also signatures.
+/// Filter directive that silences `s3s`, which logs every rejected request as an error, and also logs
+/// signatures at debug level.
 const NEVER: &str = "s3s=off";
-/// How the names of modules that log begin. Such a name without a level means all that the module logs.
+/// Name prefixes of the modules that log. In a filter, a module name without a level enables all of that
+/// module's logs.
 const MODULES: [&str; 12] =
     ["eggs", "audit", "axum", "fuser", "h2", "hyper", "raft", "rustls", "sled", "tokio", "tonic", "tower"];
 
-/// The form of log lines.
+/// The format of log lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
 pub enum Format {
-    /// For people.
+    /// Human-readable text.
     #[default]
     Text,
     /// One JSON object per line.
     Json,
 }
 
-/// Sends logs that pass `filter` (see `EGGS_LOG`) to stderr, and lets a panic in any thread end the process (DA-4).
-/// Later calls change nothing.
+/// Sends logs that pass `filter` (see `EGGS_LOG`) to stderr, and makes a panic in any thread abort the
+/// process (DA-4). Later calls change nothing.
 ///
 /// # Errors
-/// If `filter` is invalid, one line that says where.
+/// Returns a one-line message naming the invalid part if `filter` is invalid.
 pub fn init(filter: &str, format: Format) -> Result<(), String> {
     let filter = parse(filter, USUAL_LEVEL)?;
     let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
-    // This fails only if an embedding program has set a subscriber, which then stays.
+    // This fails only if an embedding program has already set a subscriber, which is then kept.
     let _ = match format {
         Format::Text => builder.with_ansi(std::io::stderr().is_terminal()).with_target(false).try_init(),
         Format::Json => builder.json().flatten_event(true).try_init(),
@@ -42,18 +45,19 @@ pub fn init(filter: &str, format: Format) -> Result<(), String> {
     Ok(())
 }
 
-/// Reads a filter as people type it: levels and `module=level`, separated by commas. Modules that it does not name log from the level
-/// `usual` on. The audit log and panics are logged at every level, unless the filter names them.
+/// Parses a user-supplied filter: levels and `module=level` pairs, separated by commas. Modules that the
+/// filter does not name use the default level `usual`. The audit log and panics are logged at every level,
+/// unless the filter names them.
 ///
 /// # Errors
-/// If a part of the filter is invalid, one line that says which.
+/// Returns a one-line message naming the invalid part of the filter.
 pub fn parse(filter: &str, usual: &str) -> Result<EnvFilter, String> {
     let wrong = |what: &str| {
         format!(
             "'{what}' is not a log filter: a level (off, error, warn, info, debug, trace) or module=level, …"
         )
     };
-    // Of two directives for the same module, the later one counts.
+    // If two directives name the same module, the later directive wins.
     let mut directives = vec![usual.to_owned(), ALWAYS.to_owned(), NEVER.to_owned()];
     for part in filter.split(',').map(str::trim).filter(|part| !part.is_empty()) {
         directives.push(directive(part).ok_or_else(|| wrong(part))?);
@@ -61,15 +65,16 @@ pub fn parse(filter: &str, usual: &str) -> Result<EnvFilter, String> {
     EnvFilter::builder().parse(directives.join(",")).map_err(|_| wrong(filter))
 }
 
-/// One part of a filter, as [`EnvFilter`] needs it. That would take any unknown word for a module, and log nothing else.
+/// Validates one part of a filter and converts it to an [`EnvFilter`] directive. Without this check,
+/// `EnvFilter` would treat any unknown word as a module name and log nothing else.
 fn directive(part: &str) -> Option<String> {
     if part.contains(['[', ']']) {
-        // It selects spans, in a syntax that is not typed by mistake.
+        // Brackets select spans. That syntax is not typed by mistake, so pass it through.
         return Some(part.to_owned());
     }
     let module = |name: &str| {
         let name = name.trim().replace('-', "_");
-        // A single colon was meant as `=`.
+        // Reject a single colon, which is a typo for `=`.
         let is_path = name.replace("::", "").chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
         (is_path && !name.is_empty()).then_some(name)
     };
@@ -88,7 +93,8 @@ fn level(word: &str) -> Option<LevelFilter> {
     }
 }
 
-/// Logs a panic with its place and aborts the process, because a daemon in an unknown state must not answer.
+/// Installs a hook that logs a panic with its location and aborts the process, because a daemon in an unknown
+/// state must not serve requests.
 pub fn abort_on_panic() {
     std::panic::set_hook(Box::new(|info| {
         let message = info.payload_as_str().unwrap_or_default();

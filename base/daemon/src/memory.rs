@@ -1,23 +1,24 @@
-//! The settings of memory.
+//! Memory settings.
 
 pub use eggs_wire::memory::{of_host, scaled};
 
-/// The setting of programs that have shards.
+/// The memory setting of programs that host shards.
 #[derive(Debug, Clone, Copy, Default, clap::Args)]
 pub struct MetadataArgs {
-    /// Memory for the rows of the shards, as in 4G; at least 32M is used [default: an eighth of the host's memory, and at least 128M]
+    /// Memory for the rows of the shards, as in 4G; at least 32M is used
+    /// [default: an eighth of the host's memory, and at least 128M]
     #[arg(long, value_name = "SIZE", value_parser = size)]
     pub metadata_memory: Option<u64>,
 }
 
-/// Parses a setting such as `512M` or `4GiB`. Units are powers of 1024.
+/// Parses a size such as `512M` or `4GiB`. Units are powers of 1024.
 ///
 /// # Errors
-/// For people: what is expected.
+/// Returns a human-readable message that describes the expected format.
 pub fn size(text: &str) -> Result<u64, String> {
     let digits = text.bytes().take_while(|&byte| byte.is_ascii_digit() || byte == b'.').count();
     let (number, unit) = text.split_at(digits);
-    // A bare number could be meant as bytes or as MiB.
+    // A unit is required, because a bare number could mean either bytes or MiB.
     let unit_bytes: Option<u64> = match unit.trim_start().to_ascii_uppercase().as_str() {
         "K" | "KB" | "KI" | "KIB" => Some(1 << 10),
         "M" | "MB" | "MI" | "MIB" => Some(1 << 20),

@@ -1,6 +1,7 @@
-//! Counts the traffic of one service for its heartbeats. The registry keeps the history of the sums.
+//! Counts the traffic of one service for its heartbeats. The registry keeps a history of the totals.
 //!
-//! The recorder of Prometheus does not serve for this: all services of a process share it, and it can only be read as text.
+//! The Prometheus recorder is unsuitable for this, because all services in a process share it, and it can
+//! only be read as text.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -8,7 +9,7 @@ use std::time::Duration;
 use eggs_proto::pb;
 use eggs_proto::traffic::{LATENCY_BUCKETS, latency_bucket};
 
-/// The traffic since the service started.
+/// Traffic counters since the service started.
 #[derive(Debug, Default)]
 pub struct Meter {
     pub read_bytes: Count,
@@ -42,12 +43,12 @@ impl Default for Latencies {
 }
 
 impl Latencies {
-    /// Counts a request that was answered.
+    /// Records the latency of a completed request.
     pub fn record(&self, latency: Duration) {
         self.0[latency_bucket(latency)].add(1);
     }
 
-    /// Without the empty buckets at the end.
+    /// Returns the bucket counts, without trailing empty buckets.
     fn counts(&self) -> Vec<u64> {
         let used = self.0.iter().rposition(|count| count.get() > 0).map_or(0, |last| last + 1);
         self.0[..used].iter().map(Count::get).collect()
@@ -55,7 +56,7 @@ impl Latencies {
 }
 
 impl Meter {
-    /// For a heartbeat.
+    /// Returns the current counters in the form that a heartbeat carries.
     pub fn traffic(&self) -> pb::Traffic {
         pb::Traffic {
             read_bytes: self.read_bytes.get(),

@@ -1,7 +1,7 @@
-//! One Prometheus recorder per process, and the routes that show it.
+//! One Prometheus recorder per process, and the HTTP routes that expose it.
 //!
-//! Services only use the `metrics` macros, and describe their metrics in [`SECTIONS`]. The process that owns the port
-//! adds [`router`] once: services merged on one port would otherwise have it twice.
+//! Services only use the `metrics` macros, and describe their metrics in [`SECTIONS`]. The process that owns
+//! the port adds [`router`] once, because services that share a port would otherwise add it twice.
 
 use std::future::ready;
 use std::sync::{Arc, OnceLock};
@@ -20,7 +20,8 @@ pub use withdrawn::withdraw;
 static HANDLE: OnceLock<PrometheusHandle> = OnceLock::new();
 
 const TEXT_FORMAT: &str = "text/plain; version=0.0.4; charset=utf-8";
-/// Seconds; from a request served from memory to one that waits for a spinning disk.
+/// Histogram bucket bounds in seconds. They range from a request served from memory to a request that waits
+/// for a spinning disk.
 const BUCKETS: &[f64] =
     &[0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 
@@ -30,7 +31,7 @@ pub fn install() {
         let builder = PrometheusBuilder::new();
         let recorder = match builder.set_buckets(BUCKETS) {
             Ok(builder) => builder.build_recorder(),
-            // Only for an empty list of buckets.
+            // `set_buckets` fails only for an empty list of buckets.
             Err(_) => PrometheusBuilder::new().build_recorder(),
         };
         let handle = recorder.handle();
@@ -59,40 +60,42 @@ fn describe() {
     }
 }
 
-/// What /metrics answers; empty before [`install`].
+/// Returns the contents of the `/metrics` page, which is empty until [`install`] is called.
 pub fn render() -> String {
     let Some(handle) = HANDLE.get() else { return String::new() };
     process();
-    // Seconds of CPU have a fraction, and counters of the `metrics` crate are whole numbers: this one is set as a gauge.
+    // CPU seconds are fractional, but counters in the `metrics` crate are integers. The metric is therefore
+    // recorded as a gauge and relabelled as a counter here.
     const CPU: &str = "# TYPE process_cpu_seconds_total ";
     withdrawn::without_unknown(&handle.render()).replace(&format!("{CPU}gauge"), &format!("{CPU}counter"))
 }
 
-/// `/metrics` alone. The page ends with the text of `more`.
+/// Returns a router with only `/metrics`. The output of `more` is appended to the page.
 pub fn router_with(more: impl Fn() -> String + Clone + Send + Sync + 'static) -> Router {
     install();
     let page = move || ready(([(header::CONTENT_TYPE, TEXT_FORMAT)], render() + &more()));
     Router::new().route("/metrics", get(page))
 }
 
-/// Moves the values that histograms have gathered into their buckets. Without it they grow until the next scrape.
+/// Moves the samples that histograms have gathered into their buckets. Otherwise the samples would accumulate
+/// until the next scrape.
 pub(crate) fn upkeep() {
     if let Some(handle) = HANDLE.get() {
         handle.run_upkeep();
     }
 }
 
-/// `/metrics` and `/healthz`. `health` returns an error if the process does not work as it should.
+/// Returns a router with `/metrics` and `/healthz`. `health` returns an error if the process is unhealthy.
 pub fn router(health: impl Fn() -> Result<(), String> + Send + Sync + 'static) -> Router {
     router_with(String::new).merge(health_router(health))
 }
 
-/// `/healthz` alone, for a process that uses [`router_with`].
+/// Returns a router with only `/healthz`, for a process that uses [`router_with`].
 pub fn health_router(health: impl Fn() -> Result<(), String> + Send + Sync + 'static) -> Router {
     probe("/healthz", health)
 }
 
-/// `/readyz`. `readiness` returns an error until the next host may stop.
+/// Returns a router with `/readyz`. `readiness` returns an error until it is safe to stop the next host.
 pub fn ready_router(readiness: impl Fn() -> Result<(), String> + Send + Sync + 'static) -> Router {
     probe("/readyz", readiness)
 }
@@ -108,7 +111,7 @@ fn probe(path: &str, check: impl Fn() -> Result<(), String> + Send + Sync + 'sta
     Router::new().route(path, get(answer))
 }
 
-/// The usual `process_*` figures, read from /proc at every scrape.
+/// Updates the standard `process_*` metrics from /proc. Called on every scrape.
 fn process() {
     let page = rustix::param::page_size() as f64;
     if let Ok(statm) = std::fs::read_to_string("/proc/self/statm") {
@@ -116,7 +119,8 @@ fn process() {
         metrics::gauge!("process_resident_memory_bytes").set(pages.unwrap_or(0.0) * page);
     }
     if let Ok(stat) = std::fs::read_to_string("/proc/self/stat") {
-        // Fields 14 and 15; counted from behind the command's name, which may hold blanks.
+        // Sum fields 14 and 15 (utime and stime). Count from the end of the command name, which may contain
+        // spaces.
         let fields = stat.rsplit(')').next().unwrap_or("").split_ascii_whitespace();
         let ticks: f64 = fields.skip(11).take(2).filter_map(|ticks| ticks.parse::<f64>().ok()).sum();
         let per_second = rustix::param::clock_ticks_per_second() as f64;

@@ -1,7 +1,8 @@
-//! The user at the other end of a connection within this host.
+//! Identifies the user at the other end of a connection within this host.
 //!
-//! The kernel tells (`sock_diag`, `linux/inet_diag.h`). The question is about one TCP socket, and its answer is there as soon as the
-//! question was sent. Numbers are in the byte order of the machine, ports and addresses in that of the network:
+//! The kernel provides this information through `sock_diag` (`linux/inet_diag.h`). A request (question) is
+//! about one TCP socket, and the reply (answer) is available as soon as the request has been sent. Numbers
+//! are in host byte order, and ports and addresses are in network byte order:
 //!
 //! ```text
 //! question                              answer
@@ -26,31 +27,32 @@ use rustix::net::netlink::{SOCK_DIAG, SocketAddrNetlink};
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, recv, sendto, socket_with};
 
 const QUESTION_BYTES: u32 = 72;
-/// The type of question and answer. An error has another one.
+/// The netlink message type of both request and reply. An error reply has a different type.
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
 const NLM_F_REQUEST: u16 = 1;
 const AF_INET: u8 = 2;
 const AF_INET6: u8 = 10;
 const IPPROTO_TCP: u8 = 6;
 const TCP_ESTABLISHED: u8 = 1;
-/// More than an answer has up to the inode.
+/// Size of the reply buffer, which is more than enough to hold a reply up to its inode field.
 const ANSWER_BYTES_MAX: usize = 256;
-/// The user that the kernel names instead of one who is unknown in the user namespace of this process.
+/// The user id that the kernel reports for a user who is not mapped in this process's user namespace.
 const UNKNOWN_USER: u32 = 65_534;
 
-/// The kernel has not answered.
+/// Why the kernel did not answer a `sock_diag` request.
 #[derive(Debug)]
 pub(crate) enum NoAnswer {
-    /// This process may not ask, as in a systemd unit that allows no netlink.
+    /// This process is not allowed to query the kernel, for example in a systemd unit that forbids netlink.
     Forbidden,
-    /// The question could not be asked this time, as when there are no file descriptors left.
+    /// The request failed temporarily, for example because no file descriptors are left.
     Failed,
 }
 
-/// The user id that the socket at the `other` end of a connection belongs to. `None`: it belongs to no user.
+/// Returns the id of the user who owns the socket at the `other` end of a connection, or `None` if the socket
+/// has no owner.
 ///
 /// # Errors
-/// If the kernel has not answered.
+/// Fails if the kernel did not answer.
 pub(crate) fn peer_user(own: SocketAddr, other: SocketAddr) -> Result<Option<u32>, NoAnswer> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let socket = match socket_with(AddressFamily::NETLINK, SocketType::DGRAM, flags, Some(SOCK_DIAG)) {
@@ -69,13 +71,13 @@ pub(crate) fn peer_user(own: SocketAddr, other: SocketAddr) -> Result<Option<u32
     Ok(user_of(&answer[..length]))
 }
 
-/// Whether this user runs this process.
+/// Returns whether this process runs as `user`.
 pub(crate) fn is_me(user: u32) -> bool {
     user == rustix::process::geteuid().as_raw() && !(user == UNKNOWN_USER && is_in_a_namespace())
 }
 
-/// Whether the kernel tells this process who has the other end of a connection. If it does not, a closed cluster answers no local
-/// program without a login.
+/// Returns whether the kernel lets this process identify the user at the other end of a connection. If not, a
+/// closed cluster serves no local program without a login.
 pub fn is_known() -> bool {
     let known = || {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
@@ -86,13 +88,13 @@ pub fn is_known() -> bool {
     known().unwrap_or(false)
 }
 
-/// Whether this process sees only some of the machine's users.
+/// Returns whether this process is in a user namespace, where it sees only some of the machine's users.
 fn is_in_a_namespace() -> bool {
     let users = std::fs::read_to_string("/proc/self/uid_map").unwrap_or_default();
     !users.split_whitespace().eq(["0", "0", "4294967295"])
 }
 
-/// Asks for the socket whose own address is that of the `other` end.
+/// Builds the request for the socket whose local address is `other`.
 fn question(own: SocketAddr, other: SocketAddr) -> Vec<u8> {
     let family = if other.ip().to_canonical().is_ipv4() { AF_INET } else { AF_INET6 };
     let interface = if let SocketAddr::V6(other) = other { other.scope_id() } else { 0 };
@@ -108,12 +110,13 @@ fn question(own: SocketAddr, other: SocketAddr) -> Vec<u8> {
     question.extend(bytes_of(other.ip()));
     question.extend(bytes_of(own.ip()));
     question.extend(interface.to_ne_bytes());
-    // Any cookie.
+    // Match any socket cookie.
     question.extend([0xff; 8]);
     question
 }
 
-/// An address of IPv4 takes the first four bytes, also if IPv6 writes it as its own.
+/// Encodes an address in 16 bytes. An IPv4 address occupies the first four bytes, even if it is given as an
+/// IPv4-mapped IPv6 address.
 fn bytes_of(ip: IpAddr) -> [u8; 16] {
     match ip.to_canonical() {
         IpAddr::V4(ip) => {
@@ -125,7 +128,8 @@ fn bytes_of(ip: IpAddr) -> [u8; 16] {
     }
 }
 
-/// Only a connected socket with an inode has a user. The kernel says of all others that they are root's.
+/// Extracts the user id from a reply. Only a connected socket with an inode has a user. The kernel reports
+/// all other sockets as owned by root.
 fn user_of(answer: &[u8]) -> Option<u32> {
     let number = |at: usize| Some(u32::from_ne_bytes(*answer.get(at..)?.first_chunk()?));
     let kind = u16::from_ne_bytes(*answer.get(4..)?.first_chunk()?);
@@ -142,7 +146,7 @@ mod tests {
     #[test]
     fn the_kernel_knows_the_user_behind_a_connection() {
         let me = rustix::process::geteuid().as_raw();
-        // The last one listens with IPv6 and is reached with IPv4.
+        // The last case listens on IPv6 and connects over IPv4.
         for (listen, connect) in [("127.0.0.1", "127.0.0.1"), ("::1", "::1"), ("::", "127.0.0.1")] {
             let listener = TcpListener::bind((listen, 0)).unwrap();
             let port = listener.local_addr().unwrap().port();
@@ -151,7 +155,7 @@ mod tests {
             let own = server.local_addr().unwrap();
             let other = server.peer_addr().unwrap();
             assert_eq!(peer_user(own, other).unwrap(), Some(me), "{listen}");
-            // There is no socket with these ends, and then one that is closed.
+            // Query a socket that does not exist, and then a socket that has been closed.
             assert_eq!(peer_user(other, other).unwrap(), None);
             drop(client);
             assert_eq!(peer_user(own, other).unwrap(), None, "{listen}");

@@ -1,7 +1,8 @@
 //! Checks whether other hosts can reach a daemon at the address that it registers.
 //!
-//! A daemon that registers as 127.0.0.1 would look healthy to a shuckle on another host, but nobody there could use it.
-//! So its start is refused. In a cluster on one machine, loopback addresses are fine.
+//! A daemon that registers as 127.0.0.1 would look healthy to a shuckle on another host, but no client on
+//! that host could use it. Such a daemon therefore refuses to start. Loopback addresses are fine if the whole
+//! cluster is on one machine.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
@@ -10,15 +11,15 @@ use std::time::Duration;
 use eggs_proto::address::{self, is_loopback};
 use tokio::time::Instant;
 
-/// During a boot, names may not be resolved yet.
+/// How long to wait for host names to resolve, since name resolution may not work yet during boot.
 const NAMES_MAX: Duration = Duration::from_secs(30);
 const NAMES_PAUSE: Duration = Duration::from_millis(500);
 
-/// Refuses a daemon that listens on `bound` and registers `advertised`, if one of the `shuckles` is on another host
-/// that cannot reach it there.
+/// Checks that a daemon that listens on `bound` and registers `advertised` can be reached from other hosts,
+/// if any of the `shuckles` is on another host.
 ///
 /// # Errors
-/// A message for people: what is wrong, and what to type.
+/// Returns a human-readable message that says what is wrong and what to type.
 pub async fn check(bound: SocketAddr, advertised: &str, shuckles: &[String]) -> Result<(), String> {
     if is_foreign_address(advertised) {
         tracing::warn!(
@@ -39,7 +40,7 @@ pub async fn check(bound: SocketAddr, advertised: &str, shuckles: &[String]) -> 
     };
     let others = format!("shuckle is on another host ({shuckle}), which must reach this one");
     if bound.ip().is_loopback() {
-        // Another program, such as a proxy, may listen there for it.
+        // Another program, such as a proxy, may listen on the advertised address on the daemon's behalf.
         return if here_only || is_free(advertised).await {
             Err(format!("only this host can reach {bound}, and {others}: give --listen {ours}"))
         } else {
@@ -49,13 +50,15 @@ pub async fn check(bound: SocketAddr, advertised: &str, shuckles: &[String]) -> 
     Err(format!("only this host can reach --advertise {advertised}, and {others}: give --advertise {ours}"))
 }
 
-/// Whether `HOST:PORT` has an IP address that this host does not have, as after DHCP has assigned another one. That is not an error,
-/// because the address may be forwarded here, or be assigned later in the boot. Names are not resolved.
+/// Returns whether `HOST:PORT` has an IP address that this host does not have, for example after DHCP has
+/// assigned a new address. That is not an error, because the address may be forwarded here, or be assigned
+/// later during boot. Names are not resolved.
 pub fn is_foreign_address(advertised: &str) -> bool {
     address::ip(address::host(advertised)).is_some_and(|ip| !is_ours(ip))
 }
 
-/// Whether the address means the host itself on every host.
+/// Returns whether `address` refers to the local host wherever it is used, so that other hosts cannot use it
+/// to reach this host.
 async fn is_here_only(address: &str) -> bool {
     let host = address::host(address);
     if let Some(ip) = address::ip(host) {
@@ -65,14 +68,14 @@ async fn is_here_only(address: &str) -> bool {
     if name == "localhost" || name.ends_with(".localhost") {
         return true;
     }
-    // Debian gives a host's own name a loopback address, on this host only.
+    // Debian maps a host's own name to a loopback address, but only on that host.
     let own = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().to_ascii_lowercase();
     let short = |name: &str| name.trim().split('.').next().unwrap_or_default().to_owned();
     let found = resolve(address).await;
     short(&name) != short(&own) && !found.is_empty() && found.iter().all(|found| is_loopback(found.ip()))
 }
 
-/// The address of the first shuckle that is on another host.
+/// Returns the address of the first shuckle that is on another host.
 async fn elsewhere(shuckles: &[String]) -> Option<SocketAddr> {
     let deadline = Instant::now() + NAMES_MAX;
     loop {
@@ -95,12 +98,12 @@ async fn resolve(address: &str) -> Vec<SocketAddr> {
     tokio::net::lookup_host(address).await.map(Iterator::collect).unwrap_or_default()
 }
 
-/// Whether it is an address of this host: no other can be bound.
+/// Returns whether `ip` is an address of this host, by trying to bind it.
 fn is_ours(ip: IpAddr) -> bool {
     is_loopback(ip) || UdpSocket::bind((ip, 0)).is_ok()
 }
 
-/// The address of this host that `other` sees. Connecting a UDP socket sends nothing.
+/// Returns this host's address as seen by `other`. Connecting a UDP socket sends nothing.
 fn own_address(other: SocketAddr) -> Option<IpAddr> {
     let any: IpAddr = if other.is_ipv4() { [0; 4].into() } else { [0u16; 8].into() };
     let socket = UdpSocket::bind((any, 0)).ok()?;
@@ -108,7 +111,7 @@ fn own_address(other: SocketAddr) -> Option<IpAddr> {
     socket.local_addr().ok().map(|own| own.ip()).filter(|ip| !is_loopback(*ip))
 }
 
-/// Whether an address is one of this host's and nothing listens there.
+/// Returns whether `address` belongs to this host and has no listener.
 async fn is_free(address: &str) -> bool {
     let found = resolve(address).await;
     let free = |found: &SocketAddr| match TcpListener::bind(found) {

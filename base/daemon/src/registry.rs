@@ -1,7 +1,9 @@
-//! Daemons as clients of shuckle: they join the cluster, send heartbeats and watch the cluster map.
+//! The client that daemons use to talk to shuckle: joining the cluster, sending heartbeats and watching the
+//! cluster map.
 //!
-//! Shuckle is a list of addresses. One of its replicas leads and answers; the others name the leader. All requests go through
-//! `replicas`, to the addresses that were given or learned from the map.
+//! Shuckle is reached through a list of replica addresses. The leader answers requests, and the other
+//! replicas redirect to it. All requests go through `replicas`, to the addresses that were configured or
+//! learned from the map.
 
 mod error;
 mod heartbeat;
@@ -31,14 +33,15 @@ pub use self::replicas::greet;
 pub use self::watch::{MapWatch, same_groups, same_members};
 use crate::secret::Secret;
 
-/// For loops that make a new request after each failure.
+/// Limits for a single attempt, used by loops that build a new request after each failure.
 const ROUND: RequestLimits = RequestLimits { retry_for: Duration::ZERO, timeout: SLOW_HOST_MAX };
-/// A call is repeated for long enough to outlast an election.
+/// Limits for ordinary calls, which are retried for long enough to outlast an election.
 const CALL: RequestLimits = RequestLimits { retry_for: Duration::from_secs(3), ..ROUND };
 /// Limits for requests that make the registry query shards, such as the check before a purge.
 const CHECK: RequestLimits = RequestLimits { retry_for: SLOW_HOST_MAX, ..ROUND };
 
-/// Whether the registry may read whole trees, or the way to a directory, for its answer.
+/// Returns whether the registry may have to read whole trees, or the ancestors of a directory, to answer
+/// `op`.
 fn is_long(op: &Op) -> bool {
     matches!(op, Op::CheckPurge(_) | Op::AllowLock(_) | Op::AllowMove(_) | Op::NoteChange(_))
         || matches!(op, Op::TakeCredit(op) if !op.measures.is_empty())
@@ -54,10 +57,11 @@ pub struct Registry {
 }
 
 impl Registry {
-    /// Asks the shuckles at `addresses` for the cluster's id, until one answers or `stop`.
+    /// Asks the shuckles at `addresses` for the cluster's id, until a shuckle answers or `stop` is cancelled.
     ///
     /// # Errors
-    /// Only errors that waiting does not solve: an invalid address, another cluster than `expected`, another protocol.
+    /// Fails only on errors that waiting cannot solve: an invalid address, a cluster other than `expected`,
+    /// or a different protocol.
     pub fn join<'a>(
         addresses: &'a [String],
         secret: Option<Secret>,
@@ -84,17 +88,18 @@ impl Registry {
         })
     }
 
-    /// Waits until shuckle has accepted the secret, or `stop`. This comes before anything is made that only a member of
-    /// the cluster may make.
+    /// Waits until shuckle has accepted the secret, or until `stop` is cancelled. Call this before creating
+    /// anything that only a cluster member may create.
     ///
     /// # Errors
-    /// If the secret is not that of the cluster, or is missing.
+    /// Fails if the secret is missing or is not the cluster's secret.
     pub fn check_secret<'a>(&'a self, stop: &'a CancellationToken) -> BoxFuture<'a, Result<(), JoinError>> {
         Box::pin(async move { self.replicas.wait_for(|| self.map(true), stop).await.map(drop) })
     }
 
-    /// Asks for the level until the cluster was upgraded. A daemon that watches no map must do this, because only from then on does it
-    /// keep the secret from ports that seem to be of 0.1.0 (WI-14).
+    /// Polls the cluster's feature level until the cluster has been upgraded. A daemon that does not watch
+    /// the map must call this, because it withholds the secret from ports that look like 0.1.0 only after it
+    /// has learned of the upgrade (WI-14).
     pub async fn until_upgraded(&self) {
         let mut level = self.level;
         while level < LEVEL_PAST {
@@ -105,27 +110,29 @@ impl Registry {
         }
     }
 
-    /// The cluster this daemon is part of.
+    /// Returns the id of the cluster that this daemon belongs to.
     pub fn cluster(&self) -> ClusterId {
         self.cluster
     }
 
-    /// The number of replicas that the cluster was created with.
+    /// Returns the number of replicas that the cluster was created with.
     pub fn replicas(&self) -> u32 {
         self.wanted
     }
 
-    /// The level that the cluster had switched to ([`eggs_proto::level`]) when this daemon joined.
+    /// Returns the feature level ([`eggs_proto::level`]) that the cluster had switched to when this daemon
+    /// joined.
     pub fn level(&self) -> u32 {
         self.level
     }
 
-    /// The addresses of shuckle from the settings, for messages.
+    /// Returns the configured addresses of shuckle, formatted for messages.
     pub fn addresses(&self) -> String {
         self.replicas.to_string()
     }
 
-    /// How long background work should pause before its next request, because the registry is overloaded. Usually zero.
+    /// Returns how long background work should pause before its next request because the registry is
+    /// overloaded. Usually zero.
     pub fn rest(&self) -> Duration {
         self.replicas.rest()
     }
@@ -139,19 +146,21 @@ impl Registry {
         }
     }
 
-    /// Sends a request to the leader; tries for a few seconds. Each call is a session of its own, so a write happens once.
+    /// Sends a request to the leader, retrying for a few seconds. Each call has its own session, so a write
+    /// takes effect only once.
     ///
     /// # Errors
-    /// If no leader was reached, or it refused.
+    /// Fails if no leader was reached or the leader rejected the request.
     pub fn call<'a>(&'a self, op: Op) -> BoxFuture<'a, Result<Answer, RegistryCallError>> {
         let header = pb::RequestHeader { session: eggs_wire::entropy().max(1), sequence: 1, ..self.header() };
         Box::pin(async move { Ok(self.replicas.ask(&header, &op, CALL).await?.1) })
     }
 
-    /// Asks which of these entries a user with `grants` must not purge (GC-13). Shards check hard links themselves.
+    /// Asks which of these entries a user with `grants` must not purge (GC-13). Shards check hard links
+    /// themselves.
     ///
     /// # Errors
-    /// Why there is no answer, for people.
+    /// Returns a human-readable reason if the registry gave no answer.
     pub async fn check_purge(
         &self,
         entries: Vec<pb::DeadEntry>,
@@ -161,26 +170,28 @@ impl Registry {
             .await
     }
 
-    /// Asks whether a snapshot is locked, and which of these entries the locked ones keep (BK-7).
+    /// Asks whether any snapshot is locked, and which of these entries are kept by locked snapshots (BK-7).
     ///
     /// # Errors
-    /// Why there is no answer, for people.
+    /// Returns a human-readable reason if the registry gave no answer.
     pub async fn check_locks(&self, entries: Vec<pb::DeadEntry>) -> Result<pb::PurgeCheck, String> {
         self.check(pb::CheckPurge { entries, only_locks: true, ..Default::default() }).await
     }
 
-    /// Asks whether files of a directory may be locked (ADR 0081). Returns why not, for people.
+    /// Asks whether the files of a directory may be locked (ADR 0081). Returns `None` if they may, and
+    /// otherwise a human-readable objection.
     ///
     /// # Errors
-    /// Why there is no answer, for people.
+    /// Returns a human-readable reason if the registry gave no answer.
     pub async fn allow_lock(&self, op: pb::AllowLock) -> Result<Option<String>, String> {
         self.objection(Op::AllowLock(op)).await
     }
 
-    /// Asks whether a directory may leave its path. Returns why not, for people.
+    /// Asks whether a directory may leave its path. Returns `None` if it may, and otherwise a human-readable
+    /// objection.
     ///
     /// # Errors
-    /// Why there is no answer, for people.
+    /// Returns a human-readable reason if the registry gave no answer.
     pub async fn allow_move(&self, op: pb::AllowMove) -> Result<Option<String>, String> {
         self.objection(Op::AllowMove(op)).await
     }
@@ -198,10 +209,10 @@ impl Registry {
         }
     }
 
-    /// Asks the keeper of quotas.
+    /// Sends a `TakeCredit` request to the quota keeper (the registry's leader).
     ///
     /// # Errors
-    /// Why there is no answer, for people.
+    /// Returns a human-readable reason if the registry gave no answer.
     pub async fn take_credit(&self, op: pb::TakeCredit) -> Result<pb::Credits, String> {
         let op = Op::TakeCredit(op);
         let limits = if is_long(&op) { CHECK } else { CALL };
@@ -221,21 +232,21 @@ impl Registry {
         }
     }
 
-    /// Sends a request to the leader, and fails as soon as all replicas have refused it or are unreachable.
+    /// Sends a request to the leader, and fails as soon as all replicas have rejected it or are unreachable.
     fn round<'a>(&'a self, op: &'a Op) -> BoxFuture<'a, Result<Answer, RegistryCallError>> {
         Box::pin(async move { Ok(self.replicas.ask(&self.header(), op, ROUND).await?.1) })
     }
 
-    /// The cluster map.
+    /// Fetches the cluster map.
     ///
     /// # Errors
-    /// As [`call`](Registry::call).
+    /// Fails in the same cases as [`call`](Registry::call).
     pub async fn map(&self, with_keys: bool) -> Result<pb::ClusterMapReply, RegistryCallError> {
         let op = Op::Map(pb::ClusterMap { with_keys, known_version: 0, ..Default::default() });
         self.learned(self.call(op).await?)
     }
 
-    /// Returns the map in an answer, and remembers the addresses of shuckle in it.
+    /// Extracts the map from a reply, and records the shuckle addresses that it lists.
     fn learned(&self, answer: Answer) -> Result<pb::ClusterMapReply, RegistryCallError> {
         match answer {
             Answer::Map(map) => {

@@ -1,4 +1,4 @@
-//! What the `main` functions of all daemons do.
+//! The common body of every daemon's `main` function.
 
 use std::future::Future;
 use std::process::ExitCode;
@@ -9,8 +9,8 @@ use tokio_util::sync::CancellationToken;
 use crate::args::CommonArgs;
 use crate::{config, descriptors, logging, metrics, signal, systemd, watchdog};
 
-/// Parses the settings, sets up logs, limits, metrics, signals, the watchdog and the runtime, and runs `daemon` until it returns.
-/// `common` finds the common settings in `A`.
+/// Parses the settings, sets up logs, limits, metrics, signals, the watchdog and the runtime, and runs
+/// `daemon` until it returns. `common` finds the common settings in `A`.
 ///
 /// Exit codes: 0 done, 1 failed (one line on stderr), 2 wrong settings.
 pub fn run<A, F>(

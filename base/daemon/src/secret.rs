@@ -1,11 +1,15 @@
-//! The cluster secret: 32 random bytes that daemons send each other, in a file that only they can read.
+//! The cluster secret: 32 random bytes with which daemons authenticate to each other, stored in a file that
+//! only they can read.
 //!
-//! The file has 64 hexadecimal digits and a newline, and mode 0600. It also says whether the cluster is closed: then the first letter
-//! among the digits has another case than the second, as in `5Ea0…`. So every copy says it, and no process that has the secret is led to
-//! plain text (WI-11). To programs of 0.1.0 the digits are the same.
+//! The file contains 64 hexadecimal digits and a newline, and has mode 0600. It also records whether the
+//! cluster is closed: in that case, the first letter among the digits differs in case from the second, as in
+//! `5Ea0…`. Every copy of the file carries this mark, so no process that has the secret can be downgraded to
+//! plain text (WI-11). Programs of 0.1.0 read the same digits either way.
 //!
-//! An empty file beside it, with `.closed` after its name, says the same. It stays when people replace the secret by a new one, and it is
-//! enough where the secret cannot be written. Another one, with `.upgraded`, says that no store of 0.1.0 is left (WI-14).
+//! An empty marker file next to the secret, with `.closed` appended to its name, also records that the
+//! cluster is closed. The marker survives when an operator replaces the secret, and is sufficient where the
+//! secret file cannot be written. A second marker, ending in `.upgraded`, records that no store of 0.1.0 is
+//! left (WI-14).
 
 use std::fmt;
 use std::fs::{File, OpenOptions};
@@ -22,19 +26,20 @@ use eggs_wire::Trust;
 use crate::gate::Gate;
 
 const LENGTH: usize = 32;
-/// How the names of the empty files beside the secret end.
+/// Name suffixes of the empty marker files next to the secret file.
 const CLOSED: &str = ".closed";
 const UPGRADED: &str = ".upgraded";
 
-/// Sent with every request that only daemons may make.
+/// The cluster secret, which is sent with every request that only daemons may make.
 #[derive(Clone)]
 pub struct Secret {
     bytes: [u8; LENGTH],
-    /// The file that it was read from.
+    /// The file that the secret was read from.
     file: Option<Arc<Path>>,
-    /// The user who owns that file, unless this process has made it.
+    /// The user who owns the secret file. `None` if this process created the file.
     owner: Option<u32>,
-    /// All clones share it: what one part of a process learns of the cluster counts for the others.
+    /// The access state, shared by all clones, so that what one part of a process learns about the cluster
+    /// applies to all parts.
     gate: Arc<OnceLock<Gate>>,
 }
 
@@ -51,50 +56,51 @@ impl Secret {
         Secret { bytes, file: None, owner: None, gate: Arc::default() }
     }
 
-    /// Makes a new secret from the system's entropy.
+    /// Generates a new secret from the system's entropy source.
     ///
     /// # Errors
-    /// If the system gives none.
+    /// Fails if the system provides no entropy.
     pub fn random() -> io::Result<Secret> {
         let mut bytes = [0; LENGTH];
         getrandom::fill(&mut bytes).map_err(|error| io::Error::other(error.to_string()))?;
         Ok(Secret::from_bytes(bytes))
     }
 
-    /// Whether the cluster is closed, and whose passes are good.
+    /// Returns the gate, which tracks whether the cluster is closed and which passes are valid.
     pub fn gate(&self) -> &Gate {
         self.gate.get_or_init(|| Gate::new(&self.bytes, self.file.clone(), self.owner))
     }
 
-    /// By what the other hosts of the cluster are recognised, and what they are shown.
+    /// Returns the credentials used to verify the other hosts of the cluster and to authenticate to them.
     pub fn trust(&self) -> &Trust {
         self.gate().trust()
     }
 
-    /// The user who owns the file that it was read from.
+    /// Returns the user who owns the file that the secret was read from.
     pub fn owner(&self) -> Option<u32> {
         self.owner
     }
 
-    /// For what is derived from it.
+    /// Returns the raw bytes, for deriving keys from the secret.
     pub fn to_array(&self) -> [u8; LENGTH] {
         self.bytes
     }
 
-    /// For the header of a request, and for the greeting of a stream.
+    /// Returns the bytes to send in a request header or a stream greeting.
     pub fn to_bytes(&self) -> Bytes {
         Bytes::copy_from_slice(&self.bytes)
     }
 
-    /// Whether `shown` is this secret, in constant time.
+    /// Returns whether `shown` equals this secret, comparing in constant time.
     pub fn matches(&self, shown: &[u8]) -> bool {
         shown.len() == LENGTH && self.bytes.iter().zip(shown).fold(0, |seen, (a, b)| seen | (a ^ b)) == 0
     }
 
-    /// Reads the secret from `path`, and whether its cluster is known to be closed or upgraded.
+    /// Reads the secret from `path`, along with whether its cluster is known to be closed or upgraded.
     ///
     /// # Errors
-    /// One line each: no such file, readable by others, not a secret.
+    /// Returns a one-line error if the file is missing, is readable by other users, or does not contain a
+    /// secret.
     pub fn load(path: &Path) -> Result<Secret, SecretError> {
         let error = |problem| SecretError { path: path.to_owned(), problem };
         let mut file = File::open(path).map_err(|source| {
@@ -132,7 +138,7 @@ impl Secret {
     /// Writes a new secret to `path`, which must not exist.
     ///
     /// # Errors
-    /// If it exists or cannot be written.
+    /// Fails if the file exists or cannot be written.
     pub fn create(path: &Path) -> Result<Secret, SecretError> {
         let failed = |source| SecretError { path: path.to_owned(), problem: Problem::Io("create", source) };
         let mut secret = Secret::random().map_err(failed)?;
@@ -149,16 +155,17 @@ impl Secret {
         }
     }
 
-    /// Forgets that the cluster of the secret in `path` is closed or upgraded, before the file gets the secret of another one.
+    /// Removes the markers that record the cluster of the secret in `path` as closed or upgraded. Call this
+    /// before the file receives another cluster's secret.
     pub fn forget_cluster(path: &Path) {
         for ending in [CLOSED, UPGRADED] {
-            // Usually there is no such file, so an error means nothing.
+            // Ignore errors, because the marker usually does not exist.
             let _ = std::fs::remove_file(beside(path, ending));
         }
     }
 
-    /// Writes the file under another name first, so that no process ever reads half a secret. Then it is linked, so
-    /// that an existing one is never replaced.
+    /// Writes the secret to a temporary file first, so that no process ever reads half a secret. The file is
+    /// then hard-linked to `path`, so that an existing secret is never replaced.
     fn write(&self, path: &Path) -> io::Result<()> {
         let mut name = path.as_os_str().to_owned();
         name.push(format!(".{}", std::process::id()));
@@ -169,7 +176,7 @@ impl Secret {
             writeln!(file, "{text}")?;
             file.sync_all()?;
             std::fs::hard_link(&temporary, path)?;
-            // It was about the cluster of an earlier secret.
+            // Any existing markers belong to the cluster of an earlier secret.
             Secret::forget_cluster(path);
             crate::directory::sync_parent(path)
         })();
@@ -178,7 +185,7 @@ impl Secret {
     }
 }
 
-/// Whether a file with these bytes holds a secret.
+/// Returns whether `bytes` is the content of a valid secret file.
 pub fn is_secret(bytes: &[u8]) -> bool {
     std::str::from_utf8(bytes).is_ok_and(|text| parse(text.trim()).is_some())
 }
@@ -186,7 +193,7 @@ pub fn is_secret(bytes: &[u8]) -> bool {
 /// Remembers that the cluster of the secret in `path` is closed.
 pub(crate) fn remember_closed(path: &Path) -> io::Result<()> {
     let marked = mark(path);
-    // One of the two is enough.
+    // Succeed if either the in-file mark or the marker file was written.
     touch(&beside(path, CLOSED)).or(marked)
 }
 
@@ -195,7 +202,7 @@ pub(crate) fn remember_upgraded(path: &Path) -> io::Result<()> {
     touch(&beside(path, UPGRADED))
 }
 
-/// Makes an empty file durably, unless it exists.
+/// Durably creates an empty file, unless it exists.
 fn touch(path: &Path) -> io::Result<()> {
     match File::create_new(path) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
@@ -203,7 +210,8 @@ fn touch(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Lets the secret in `path` say that its cluster is closed. One byte is written in place, so no crash can lose the secret.
+/// Marks the secret file at `path` as belonging to a closed cluster. Only one byte is written, in place, so a
+/// crash cannot lose the secret.
 fn mark(path: &Path) -> io::Result<()> {
     // A pipe would have to be written again before it can be read.
     if !path.metadata()?.is_file() {
@@ -235,7 +243,7 @@ fn is_marked(text: &[u8]) -> bool {
     second.is_some() && first != second
 }
 
-/// The file whose name is that of the secret in `path` with this ending.
+/// Returns the secret's `path` with `ending` appended.
 fn beside(path: &Path, ending: &str) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(ending);
@@ -247,7 +255,7 @@ fn parse(text: &str) -> Option<Secret> {
     bytes.try_into().ok().map(Secret::from_bytes)
 }
 
-/// Says what it is and which file it is from, never its bytes.
+/// Describes the secret and the file that it came from, but never prints its bytes.
 impl fmt::Display for Secret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.file {
@@ -327,7 +335,7 @@ mod tests {
         assert_eq!(format!("{secret:?}"), "Secret(…)");
     }
 
-    /// Writes a secret as people do, and returns its path.
+    /// Writes a secret file by hand, as an operator would, and returns its path.
     fn written(directory: &Path, text: &str) -> PathBuf {
         let path = directory.join("secret");
         std::fs::write(&path, text).unwrap();
@@ -335,7 +343,8 @@ mod tests {
         path
     }
 
-    /// WI-11: a process with a copy knows it before it has heard from the registry.
+    /// WI-11: a process with a copy of the secret knows that the cluster is closed before it has contacted
+    /// the registry.
     #[test]
     fn a_copy_of_the_secret_says_that_the_cluster_is_closed() {
         let digits = "05ea".repeat(16);
@@ -351,7 +360,7 @@ mod tests {
             assert!(copy.gate().is_closed() && copy == secret);
             // Programs of 0.1.0 expect 64 digits, and nothing else but blanks.
             assert_eq!(marked.to_lowercase(), text.to_lowercase());
-            // It is not marked twice, which would take the mark away.
+            // The copy is not marked again, which would undo the mark.
             assert_eq!(std::fs::read_to_string(second.path().join("secret")).unwrap(), marked);
         }
     }
@@ -360,7 +369,7 @@ mod tests {
     fn a_closed_cluster_is_remembered_beside_the_secret() {
         let directory = tempfile::tempdir().unwrap();
         let closed = directory.path().join("secret.closed");
-        // These digits cannot say it themselves.
+        // This secret contains no letters, so it cannot carry the mark itself.
         let path = written(directory.path(), &"07".repeat(LENGTH));
         let secret = Secret::load(&path).unwrap();
         secret.gate().learn(&eggs_proto::pb::Access::default());
@@ -368,7 +377,7 @@ mod tests {
         secret.gate().learn_closed();
         assert_eq!(std::fs::read(&closed).unwrap(), b"");
         assert!(Secret::load(&path).unwrap().gate().is_closed());
-        // A new secret is of another cluster.
+        // A new secret belongs to another cluster.
         std::fs::write(&closed, "").unwrap();
         std::fs::remove_file(&path).unwrap();
         assert!(!Secret::load_or_create(&path).unwrap().gate().is_closed() && !closed.exists());
@@ -383,7 +392,7 @@ mod tests {
         assert!(!load().trust().is_upgraded());
         load().gate().learn_level(LEVEL_PAST);
         assert!(load().trust().is_upgraded());
-        // A new secret is of another cluster.
+        // A new secret belongs to another cluster.
         std::fs::remove_file(&path).unwrap();
         load();
         assert!(!load().trust().is_upgraded());

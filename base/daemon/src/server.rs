@@ -1,10 +1,12 @@
-//! One port for everything: gRPC (HTTP/2), pages, JSON, metrics (HTTP/1.1 or 2), streams between stores, and all of these inside
-//! TLS (`server/port.rs`).
+//! A single port for all protocols: gRPC (HTTP/2), pages, JSON, metrics (HTTP/1.1 or 2) and streams between
+//! stores, each optionally inside TLS (`server/port.rs`).
 //!
-//! DA-3: a client can harm only its own connection. Connections, streams, header bytes, the time until the first
-//! request, and silence (HTTP/2 pings, HTTP/1 header timeout) are bounded. A TLS handshake must end within the same time, and
-//! rustls holds at most 64 KiB of it. The sizes of messages are bounded where they are decoded ([`grpc()`]), and those of strangers
-//! before (`server/bodies.rs`). Strangers and slow readers lose their connections when they take too much (`server/connections.rs`).
+//! DA-3: a client can harm only its own connection. There are limits on connections, streams, header bytes,
+//! the time until the first request, and idle time (HTTP/2 pings, HTTP/1 header timeout). A TLS handshake has
+//! the same deadline as the first request, and rustls buffers at most 64 KiB of it. Message sizes are limited
+//! where messages are decoded ([`grpc()`]), and requests from strangers (unauthenticated clients) are limited
+//! before that (`server/bodies.rs`). Strangers and slow readers are disconnected when they use too many
+//! resources (`server/connections.rs`).
 
 mod bodies;
 mod caller;
@@ -51,43 +53,46 @@ use self::port::{Member, Port};
 use crate::secret::Secret;
 use crate::{BoxFuture, descriptors};
 
-/// How much one stream may have sent that is not read yet: one data message. That allows a gigabyte per second where
-/// answers take a millisecond.
+/// Flow control window of one stream, in bytes, which fits one data message. That allows a gigabyte per
+/// second at a round-trip time of a millisecond.
 pub const STREAM_WINDOW: u32 = 1 << 20;
-/// How much one connection may have sent that is not read yet. Where requests wait for a slow disk, this is the memory
-/// that a client takes. Streams that wait for one disk leave room for those of others.
+/// Flow control window of one connection, in bytes. This is the memory that a client occupies while its
+/// requests wait for a slow disk. It is large enough that streams waiting for one disk leave capacity for
+/// streams to other disks.
 pub const CONNECTION_WINDOW: u32 = 8 << 20;
 /// A server that has little memory divides both flow control windows by up to this factor.
 const WINDOW_SHRINK_MAX: u32 = 4;
-/// A data message goes in one frame.
+/// Maximum HTTP/2 frame size, chosen so that a data message fits in one frame.
 pub const FRAME_BYTES_MAX: u32 = 1 << 20;
 
-/// With this many connections, new ones wait in the kernel's queue. They also wait when connections have half of the
-/// file descriptors, since the other half is for files.
+/// Maximum number of open connections. Further connections wait in the kernel's queue. They also wait once
+/// connections use half of the file descriptors, since the other half is reserved for files.
 const CONNECTIONS_MAX: usize = 4096;
-/// In a closed cluster, strangers have one of this many connections.
+/// Strangers (unauthenticated clients) of a closed cluster may use at most `1 / STRANGERS_SHARE` of the
+/// connections.
 const STRANGERS_SHARE: usize = 4;
-/// Requests in flight on one connection.
+/// Maximum number of requests in flight on one connection.
 const STREAMS_MAX: u32 = 4096;
 const HEADER_BYTES_MAX: u32 = 32 << 10;
-/// Bytes buffered to be sent, per stream.
+/// Maximum number of bytes buffered for sending, per stream.
 const SEND_BUFFER_BYTES: usize = 2 << 20;
-/// A client must have shown by then which protocol it uses, also inside TLS.
+/// Time within which a client must send the bytes that identify its protocol, including inside TLS.
 const PREFACE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The length of HTTP/2's preface, which is the longest one.
+/// Length of the HTTP/2 preface, which is the longest preface of any supported protocol.
 const PREFACE_BYTES: usize = 24;
-/// The length of the first bytes of a protocol that is not HTTP ([`Streams`]).
+/// Length of the magic bytes that identify a non-HTTP protocol ([`Streams`]).
 pub const MAGIC_BYTES: usize = 8;
-/// For HTTP/1: the time from the beginning of the connection, or the end of the last request, to the end of the next
-/// header.
+/// HTTP/1 header timeout, measured from the start of the connection or the end of the last request to the end
+/// of the next header.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 const PING_INTERVAL: Duration = Duration::from_secs(20);
 const PING_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long requests in flight may take once the daemon should stop.
+/// How long requests in flight may continue after shutdown begins.
 const DRAIN_MAX: Duration = Duration::from_secs(10);
 /// The pause after a failure to accept a connection, as when there are no file descriptors left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// How often a full port looks for a stranger that has had its time.
+/// How often a port at its connection limit looks for an unauthenticated connection that is old enough to be
+/// evicted.
 const ROOM_INTERVAL: Duration = Duration::from_millis(100);
 /// How often failures to accept are logged.
 const COMPLAIN_EVERY: Duration = Duration::from_secs(10);
@@ -116,17 +121,19 @@ impl fmt::Display for BindError {
 
 impl std::error::Error for BindError {}
 
-/// Another protocol on the same port. It gets the connections that begin with its magic.
+/// A non-HTTP protocol on the same port. It receives the connections that begin with its magic bytes.
 pub trait Streams: Send + Sync + 'static {
-    /// Must not be the beginning of an HTTP request. Inside TLS, it is also the protocol's name for ALPN.
+    /// Returns the protocol's magic bytes, which must not be the beginning of an HTTP request. Inside TLS,
+    /// they are also the protocol's ALPN name.
     fn magic(&self) -> [u8; MAGIC_BYTES];
 
-    /// Serves one connection from its first byte to its last; the magic is not read yet. It must end soon after `stop`,
-    /// or it is cut off. It may also be cut off until `guest` was let in.
+    /// Serves one connection from its first byte to its last. The magic bytes have not been consumed yet. The
+    /// future must complete soon after `stop`, or it is aborted. It may also be aborted at any time until
+    /// `guest` has been admitted.
     fn serve(&self, stream: Socket, guest: Arc<Guest>, stop: CancellationToken) -> BoxFuture<'static, ()>;
 }
 
-/// What a port serves.
+/// The routes and protocols that a port serves.
 #[derive(Clone)]
 pub struct Routes {
     router: Router,
@@ -147,14 +154,14 @@ impl Routes {
         Routes { streams: Some(streams), ..self }
     }
 
-    /// Lets browsers log in to these pages, whose routes the router must have.
+    /// Enables browser login for `pages`. The router must already contain their routes.
     #[must_use]
     pub fn with_pages(self, pages: Arc<dyn Pages>) -> Self {
         Routes { pages: Some(pages), ..self }
     }
 
-    /// Lets the port speak TLS as a member of the cluster that has this `secret`. Others reach it at the `advertised` address.
-    /// `cluster` may still be empty.
+    /// Enables TLS on the port, as a member of the cluster that has this `secret`. Other hosts reach the port
+    /// at the `advertised` address. `cluster` may still be empty.
     #[must_use]
     pub fn encrypted(self, secret: &Secret, cluster: &Arc<OnceLock<ClusterId>>, advertised: &str) -> Self {
         let secret = secret.clone();
@@ -169,10 +176,10 @@ impl fmt::Debug for Routes {
     }
 }
 
-/// Opens the port. Connections wait in the kernel's queue until [`serve`].
+/// Opens the port. Connections wait in the kernel's queue until [`serve`] is called.
 ///
 /// # Errors
-/// The address and the reason, in one line.
+/// Returns a one-line error with the address and the reason.
 pub async fn bind(address: SocketAddr) -> Result<TcpListener, BindError> {
     let failed = |source| BindError { address, source };
     let listener = TcpListener::bind(address).await.map_err(failed)?;
@@ -181,8 +188,8 @@ pub async fn bind(address: SocketAddr) -> Result<TcpListener, BindError> {
     Ok(listener)
 }
 
-/// Serves `routes` on `listener` until `stop`. Then requests in flight may finish within ten seconds. Unknown paths are
-/// answered with a JSON 404 (gRPC: unimplemented), so the router must have no fallback of its own.
+/// Serves `routes` on `listener` until `stop`. Then requests in flight may finish within ten seconds. Unknown
+/// paths are answered with a JSON 404 (gRPC: unimplemented), so the router must have no fallback of its own.
 pub fn serve(
     listener: TcpListener,
     routes: impl Into<Routes>,
@@ -269,7 +276,7 @@ async fn accept(
         }
     };
     let (stream, _) = listener.accept().await?;
-    // This fails only if the client is gone already, which the connection will notice.
+    // This fails only if the client has already disconnected, which the connection will notice.
     let _ = stream.set_nodelay(true);
     eggs_wire::limit_unsent(&stream);
     Ok((stream, slot))
@@ -284,14 +291,15 @@ fn builder() -> Builder<TokioExecutor> {
         .max_buf_size(HEADER_BYTES_MAX as usize)
         .http2()
         .timer(TokioTimer::new())
-        // Each reply would have to encode this header, and gRPC has no use for it. Pages lack it too over HTTP/2.
+        // Each reply would have to encode the `Date` header, and gRPC has no use for it. As a result, pages
+        // served over HTTP/2 lack it too.
         .auto_date_header(false)
         .initial_stream_window_size(scaled_window(STREAM_WINDOW))
         .initial_connection_window_size(scaled_window(CONNECTION_WINDOW))
         .max_frame_size(FRAME_BYTES_MAX)
         .max_concurrent_streams(STREAMS_MAX)
-        // Readers cancel late requests once they have their data, many at once. More than 20, which is the usual limit,
-        // would end their connection.
+        // Readers cancel their late requests once they have their data, often many together. With the default
+        // limit of 20, that would close their connection.
         .max_pending_accept_reset_streams(STREAMS_MAX as usize)
         .max_header_list_size(HEADER_BYTES_MAX)
         .max_send_buf_size(SEND_BUFFER_BYTES)
@@ -300,7 +308,7 @@ fn builder() -> Builder<TokioExecutor> {
     builder
 }
 
-/// Serves HTTP on one connection, to its last byte. Its errors concern only the client.
+/// Serves HTTP on one connection until it closes. Connection errors affect only that client.
 async fn serve_http(stream: Socket, connection: Connection, preface: Instant, stop: CancellationToken) {
     let received = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&received);
@@ -343,7 +351,8 @@ async fn unknown(request: Request) -> Response {
     (StatusCode::NOT_FOUND, axum::Json(serde_json::json!({ "error": "no such page" }))).into_response()
 }
 
-/// Scales a window to the memory of this process. Both windows shrink alike, so a connection has space for as many waiting streams.
+/// Scales a flow control window to the memory of this process. Both windows shrink by the same factor, so a
+/// connection can hold the same number of waiting streams.
 fn scaled_window(full: u32) -> u32 {
     (crate::memory::scaled(full as usize) as u32).max(full / WINDOW_SHRINK_MAX)
 }

@@ -1,4 +1,5 @@
-//! SIGINT and SIGTERM: the first one asks the daemon to drain, the second one ends it at once.
+//! Handling of SIGINT and SIGTERM. The first signal asks the daemon to drain, and the second makes it exit
+//! immediately.
 
 use std::io;
 
@@ -8,10 +9,10 @@ use tokio_util::sync::CancellationToken;
 /// Exit code after the second signal: 128 + SIGINT, as shells report it.
 const IMPATIENT: i32 = 130;
 
-/// A token that is cancelled by the first SIGINT or SIGTERM.
+/// Returns a token that is cancelled by the first SIGINT or SIGTERM.
 ///
 /// # Errors
-/// When the handlers cannot be installed.
+/// Fails if the signal handlers cannot be installed.
 pub fn shutdown() -> io::Result<CancellationToken> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;

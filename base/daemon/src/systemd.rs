@@ -1,9 +1,11 @@
-//! Tells systemd the state of a daemon or mount (sd_notify(3)), with one datagram to `NOTIFY_SOCKET`.
+//! Notifies systemd of the state of a daemon or mount (sd_notify(3)), by sending one datagram to
+//! `NOTIFY_SOCKET`.
 //!
-//! Without systemd the variable is unset, and nothing happens. A failure is logged and otherwise ignored, because the
-//! daemon works without it.
+//! Without systemd the variable is unset, and nothing happens. A failure is logged and otherwise ignored,
+//! because the daemon works without notifications.
 //!
-//! The crate `sd-notify` would not do: it cannot reach an abstract socket (`@…`), and its sends block.
+//! The `sd-notify` crate is unsuitable, because it cannot reach an abstract socket (`@…`) and its sends
+//! block.
 
 use std::ffi::OsStr;
 use std::io;
@@ -12,43 +14,46 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
 
-/// The process makes progress.
+/// The notification that the process is making progress.
 pub const ALIVE: &str = "WATCHDOG=1";
-/// The process was asked to end.
+/// The notification that the process was asked to stop.
 pub const STOPPING: &str = "STOPPING=1";
 
-/// The daemon has its port, and its settings and data are in order. It need not be part of a cluster yet: a start that
-/// waited for other hosts would delay the boot, and hosts that boot together would wait for each other.
+/// Notifies systemd that the daemon has bound its port and that its settings and data are valid. The daemon
+/// need not have joined a cluster yet: waiting for other hosts would delay the boot, and hosts that boot
+/// together would wait for each other.
 pub fn ready() {
     notify("READY=1");
 }
 
-/// The daemon drains and will exit.
+/// Notifies systemd that the daemon is draining and will exit.
 pub fn stopping() {
     notify(STOPPING);
 }
 
-/// The daemon makes progress ([`watchdog`](crate::watchdog)).
+/// Notifies systemd that the daemon is making progress ([`watchdog`](crate::watchdog)).
 pub(crate) fn alive() {
     notify(ALIVE);
 }
 
-/// A number that systemd has put into the environment, unless the variable `addressee` names another process.
+/// Returns the number that systemd put into the environment variable `name`, unless the variable `addressee`
+/// holds the id of another process.
 pub fn variable(name: &str, addressee: &str) -> Option<u64> {
     let number = |name: &str| std::env::var(name).ok()?.parse::<u64>().ok();
     let is_ours = number(addressee).is_none_or(|pid| pid == u64::from(std::process::id()));
     number(name).filter(|_| is_ours)
 }
 
-/// How long systemd waits for [`ALIVE`], if it watches this process.
+/// Returns how long systemd waits for [`ALIVE`], if it watches this process.
 pub fn watchdog_period() -> Option<Duration> {
     variable("WATCHDOG_USEC", "WATCHDOG_PID").filter(|&period_us| period_us > 0).map(Duration::from_micros)
 }
 
-/// Calls `send` with a socket that is connected to systemd, if that listens. A mount sends descriptors this way.
+/// Calls `send` with a socket that is connected to systemd, if systemd is listening. A mount uses this to
+/// send file descriptors.
 ///
 /// # Errors
-/// The socket cannot be reached, or `send` has failed.
+/// Fails if the socket cannot be reached or `send` fails.
 pub fn notify_with(send: impl FnOnce(&UnixDatagram) -> io::Result<()>) -> io::Result<()> {
     match std::env::var_os("NOTIFY_SOCKET") {
         Some(name) if !name.is_empty() => send(&connect(&name)?),
@@ -58,7 +63,8 @@ pub fn notify_with(send: impl FnOnce(&UnixDatagram) -> io::Result<()>) -> io::Re
 
 fn notify(state: &str) {
     let sent = notify_with(|socket| {
-        // A task sends this one, which must not block its runtime while systemd is busy. The next one follows soon.
+        // `ALIVE` is sent from an async task, which must not block the runtime while systemd is busy.
+        // Dropping it is harmless, because the next notification follows soon.
         socket.set_nonblocking(state == ALIVE)?;
         socket.send(state.as_bytes()).map(drop)
     });

@@ -1,8 +1,10 @@
-//! Feeds systemd's watchdog (`WatchdogSec=`) while the process makes progress, so that one that hangs is restarted (DA-9).
+//! Feeds systemd's watchdog (`WatchdogSec=`) while the process makes progress, so that a hung process is
+//! restarted (DA-9).
 //!
-//! A task does the feeding, which therefore ends if the runtime hangs. A thread that the process cannot do without has a [`Pulse`], and
-//! the feeding pauses while that thread stays in one step of its work. Nothing else counts, because a restart would not help against it:
-//! a long start, a dead disk of a block service, or other hosts that are away.
+//! An async task does the feeding, so feeding stops if the runtime hangs. Each essential thread has a
+//! [`Pulse`], and feeding pauses while such a thread stays in one step of its work. Other problems are
+//! ignored because a restart would not fix them: a slow start, a dead disk of a block service, or unreachable
+//! hosts.
 
 use std::cell::RefCell;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,7 +14,7 @@ use parking_lot::Mutex;
 
 use crate::systemd;
 
-/// How often the watchdog is fed within its time.
+/// Number of times that the watchdog is fed per timeout period.
 const LOOKS_PER_PERIOD: u32 = 4;
 
 static WATCHED: Mutex<Vec<Weak<Signs>>> = Mutex::new(Vec::new());
@@ -23,11 +25,12 @@ thread_local!(static OWN: RefCell<Weak<Signs>> = const { RefCell::new(Weak::new(
 struct Signs {
     thread: String,
     is_waiting: AtomicBool,
-    /// Whether the thread has finished a step since the last look.
+    /// Whether the thread has finished a step since the last check.
     has_moved: AtomicBool,
 }
 
-/// While this exists, the watchdog is fed only if the thread that made it waits for work or makes [`progress`].
+/// Registers a thread with the watchdog. While a `Pulse` exists, the watchdog is fed only if the thread that
+/// created it is waiting for work or making [`progress`].
 #[derive(Debug)]
 pub struct Pulse(Arc<Signs>);
 
@@ -42,7 +45,8 @@ impl Pulse {
         Pulse(signs)
     }
 
-    /// Runs `wait`, in which the thread waits for work. That may take any time.
+    /// Runs `wait`, in which the thread waits for work. The wait may take arbitrarily long without the thread
+    /// counting as stuck.
     pub fn waiting<T>(&self, wait: impl FnOnce() -> T) -> T {
         self.0.is_waiting.store(true, Ordering::Relaxed);
         let work = wait();
@@ -52,7 +56,8 @@ impl Pulse {
     }
 }
 
-/// Notes that this thread has finished a part of a long piece of work. It has no effect in a thread without a [`Pulse`].
+/// Notes that this thread has finished a part of a long piece of work. It has no effect in a thread without a
+/// [`Pulse`].
 pub fn progress() {
     if let Some(signs) = OWN.with_borrow(Weak::upgrade) {
         signs.has_moved.store(true, Ordering::Relaxed);
@@ -76,7 +81,7 @@ pub fn feed() {
     });
 }
 
-/// The threads that are in the same step as at the last look.
+/// Returns the names of the threads that are still in the same step as at the last check.
 fn stuck_threads() -> Vec<String> {
     let watched = WATCHED.lock();
     let is_stuck = |signs: &Arc<Signs>| {

@@ -1,4 +1,4 @@
-//! Requests by the clock of this machine.
+//! Provides the request logic with this machine's clock, timers and random numbers.
 
 use std::error::Error;
 use std::io;
@@ -18,12 +18,13 @@ use crate::trust::OtherSecret;
 /// The increment of SplitMix64.
 const STEP: u64 = 0x9e37_79b9_7f4a_7c15;
 
-/// What the requests of a process, or of one client, share: a clock, and what is known of the replicas.
+/// State shared by the requests of a process or of one client: a clock, and cached information about the
+/// replicas.
 #[derive(Debug)]
 pub struct Asker {
     started: Instant,
     leaders: Arc<Mutex<Leaders>>,
-    /// The state of the random numbers for pauses.
+    /// State of the random number generator that jitters retry pauses.
     random: AtomicU64,
 }
 
@@ -45,8 +46,8 @@ impl Link for Asker {
         tokio::time::sleep(pause)
     }
 
-    /// SplitMix64 (Steele, Lea, Flood 2014), seeded by the system. Every request draws a number or two, and asking the system each time
-    /// would cost a system call.
+    /// SplitMix64 (Steele, Lea, Flood 2014), seeded by the system. Every request draws a number or two, and
+    /// asking the system each time would cost a system call.
     fn entropy(&self) -> u64 {
         let state = self.random.fetch_add(STEP, Ordering::Relaxed).wrapping_add(STEP);
         let mixed = (state ^ (state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -58,7 +59,8 @@ impl Link for Asker {
         look(&mut self.leaders.lock())
     }
 
-    /// Opens a connection, and sends nothing. The task ends by its time limit.
+    /// Checks whether `address` accepts connections, without sending anything. The spawned task is bounded by
+    /// its timeout.
     fn probe(&self, address: Arc<str>) {
         let leaders = Arc::clone(&self.leaders);
         tokio::spawn(async move {
@@ -69,7 +71,8 @@ impl Link for Asker {
     }
 }
 
-/// A random number from the system, by a system call. If the system has none, the clock's bits are enough for jitter and sessions.
+/// Returns a random number from the system, using a system call. Falls back to the clock's bits, which are
+/// good enough for jitter and session ids.
 pub fn entropy() -> u64 {
     getrandom::u64().unwrap_or_else(|_| {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -77,8 +80,8 @@ pub fn entropy() -> u64 {
     })
 }
 
-/// What a failure of the transport says for people: the innermost cause. "Connection refused" is more useful than "transport
-/// error".
+/// Returns the innermost cause of a transport failure as human-readable text. "Connection refused" is more
+/// useful than "transport error".
 pub fn reason(status: &Status) -> String {
     let mut words = status.message().to_owned();
     let mut source = status.source();
@@ -92,7 +95,8 @@ pub fn reason(status: &Status) -> String {
     shortened(&words)
 }
 
-/// Whether a request was not sent because the host there has another cluster secret. Asking that host again does not help.
+/// Returns whether a request was not sent because the remote host has a different cluster secret. Retrying
+/// with that host does not help.
 pub fn has_other_secret(status: &Status) -> bool {
     let mut source = status.source();
     while let Some(error) = source {
@@ -116,7 +120,7 @@ mod tests {
     #[test]
     fn pauses_are_random_and_differ_between_processes() {
         let seeded = Asker { random: AtomicU64::new(1_234_567), ..asker() };
-        // As published for this seed.
+        // The published SplitMix64 outputs for this seed.
         let expected: [u64; 3] =
             [6_457_827_717_110_365_317, 3_203_168_211_198_807_973, 9_817_491_932_198_370_423];
         assert_eq!([seeded.entropy(), seeded.entropy(), seeded.entropy()], expected);

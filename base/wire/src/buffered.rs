@@ -1,4 +1,5 @@
-//! The socket below TLS. rustls reads 4 KiB at a time, which would be 256 system calls for a MiB of a block (ADR 0048).
+//! A buffered socket for use below TLS. rustls reads 4 KiB at a time, which would take 256 system calls per
+//! MiB of block data (ADR 0048).
 
 use std::io;
 use std::pin::Pin;
@@ -9,12 +10,13 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_util::io::poll_read_buf;
 
-/// Bytes that are read from a busy socket at once.
+/// Size of each read from a busy socket.
 const BUFFER_BYTES: usize = 128 << 10;
-/// A socket is busy after this many reads in a row have filled the caller's buffer. So short messages allocate nothing.
+/// Number of consecutive reads that must fill the caller's buffer before the socket counts as busy. Short
+/// messages therefore allocate no buffer.
 const FULL_READS_MIN: u32 = 4;
 
-/// A stream that is read in long steps while it is busy. It has no buffer while it waits for bytes.
+/// A stream that is read in large chunks while it is busy. It frees its buffer while it waits for data.
 #[derive(Debug)]
 pub struct Buffered<S = TcpStream> {
     stream: S,
@@ -23,7 +25,7 @@ pub struct Buffered<S = TcpStream> {
 }
 
 impl<S> Buffered<S> {
-    /// Wraps a stream, before TLS is put on it.
+    /// Wraps a stream before TLS is layered on top of it.
     pub fn new(stream: S) -> Buffered<S> {
         Buffered { stream, unread: BytesMut::new(), full_reads: 0 }
     }

@@ -1,8 +1,8 @@
-//! gRPC for the bytes of blocks, without copies (ADR 0048).
+//! Zero-copy gRPC for block data (ADR 0048).
 //!
-//! tonic copies each message into a buffer when it sends it, and again when it receives it. These functions send the same bytes over the
-//! wire, but a message that is only data goes out as its few first bytes and the data itself. It comes in as one message for each frame of
-//! HTTP/2 that it arrives in.
+//! tonic copies each message into a buffer when it sends it, and again when it receives it. These functions
+//! put the same bytes on the wire, but send a data-only message as a short header followed by the data
+//! itself. The receiver gets one message for each HTTP/2 frame in which the data arrives.
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use eggs_proto::limits::{DATA_MESSAGE_BYTES, MESSAGE_BYTES_MAX};
@@ -25,16 +25,17 @@ pub const FETCH: &str = "/eggs.v1.BlockService/Fetch";
 pub const READ_PIECE: &str = "/eggs.v1.CacheService/Read";
 
 const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
-/// Before each message: whether it is compressed, and its length.
+/// Length of the gRPC prefix before each message, which holds a compression flag and the message length.
 const PREFIX_BYTES: usize = 5;
-/// The key of field 2 with a length, which is the data in both messages that have any.
+/// The protobuf key of length-delimited field 2, which is the data field in both message types that carry
+/// data.
 const DATA_KEY: u8 = 0x12;
-/// The key and the longest length of data.
+/// Maximum size of the data field's header: the key plus the longest length varint.
 const DATA_HEAD_MAX: usize = 6;
 
-/// A message of a call that moves a block.
+/// A message of a call that transfers a block.
 pub trait Part: prost::Message + Default + 'static {
-    /// Makes a message that is only data, if this type has such messages.
+    /// Constructor for a data-only message, or `None` if this type has no such messages.
     const OF_DATA: Option<fn(Bytes) -> Self> = None;
 
     fn data(&self) -> Option<&Bytes> {
@@ -64,13 +65,13 @@ impl Part for pb::FetchBlockReply {
     }
 }
 
-/// The messages that come in.
+/// A stream of incoming messages.
 pub type Parts<P> = BoxStream<'static, Result<P, Status>>;
 
 /// Calls the method at `path`.
 ///
 /// # Errors
-/// As those of tonic.
+/// Fails in the same cases as a tonic call.
 pub async fn call<Q: Part, R: Part>(
     channel: Channel,
     path: &'static str,
@@ -88,10 +89,10 @@ pub async fn call<Q: Part, R: Part>(
     }
 }
 
-/// The one message of a request or reply that is no stream.
+/// Returns the single message of a unary request or reply.
 ///
 /// # Errors
-/// The stream does not have exactly one message.
+/// Fails unless the stream has exactly one message.
 pub async fn only<P>(mut parts: Parts<P>) -> Result<P, Status> {
     match (parts.next().await.transpose()?, parts.next().await.transpose()?) {
         (Some(part), None) => Ok(part),
@@ -99,7 +100,7 @@ pub async fn only<P>(mut parts: Parts<P>) -> Result<P, Status> {
     }
 }
 
-/// The answer to a call.
+/// Builds the HTTP response that streams `replies` to the caller.
 pub fn respond<R: Part>(replies: impl Stream<Item = R> + Send + 'static) -> Response<Body> {
     let ok = HeaderMap::from_iter([(Status::GRPC_STATUS, HeaderValue::from_static("0"))]);
     let body = frames(replies).chain(stream::iter([Ok(Frame::trailers(ok))]));
@@ -128,7 +129,7 @@ fn frames<P: Part>(parts: impl Stream<Item = P>) -> impl Stream<Item = Result<Fr
     })
 }
 
-/// The messages of a request or reply. The stream ends after its first error.
+/// Decodes the messages in the body of a request or reply. The stream ends after its first error.
 pub fn parts<P: Part>(body: Body) -> Parts<P> {
     let reader = Reader { body, unread: Bytes::new(), data_left: 0 };
     stream::try_unfold(
@@ -142,7 +143,7 @@ pub fn parts<P: Part>(body: Body) -> Parts<P> {
 struct Reader {
     body: Body,
     unread: Bytes,
-    /// Of the message that is being handed out in pieces.
+    /// Remaining bytes of the data message that is being returned in pieces.
     data_left: usize,
 }
 
@@ -198,7 +199,8 @@ impl Reader {
     }
 }
 
-/// Whether the rest of a message of `length` bytes is data of a valid length. Other data is handed out whole, to be refused.
+/// Returns whether `head` is a complete data field header, and the rest of the `length`-byte message is data
+/// of a valid size. Data of an invalid size is returned as a whole message, so that it is rejected.
 fn is_head_of_data(head: &[u8], length: usize) -> bool {
     let ([DATA_KEY, varint @ ..], rest) = (head, (length - head.len()) as u64) else { return false };
     (1..=DATA_MESSAGE_BYTES as u64).contains(&rest)

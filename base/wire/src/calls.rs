@@ -1,7 +1,9 @@
-//! Many short calls over one long gRPC stream, which saves each its headers, its stream and its tasks (ADR 0048).
+//! Multiplexes many short calls over one long-lived gRPC stream, so that a call needs no headers, stream or
+//! tasks of its own (ADR 0048).
 //!
-//! The stream is only a shortcut. Whenever it is not open, is full, or was opened with another pass, the caller makes an ordinary call.
-//! So it does for a request that the server has not begun.
+//! The stream is only an optimization. Whenever it is not open, is full, or was opened with another pass, the
+//! caller makes an ordinary call. The caller also falls back to an ordinary call if the server did not start
+//! the request.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,11 +24,12 @@ use tonic::{Request, Status, Streaming};
 
 use crate::channel::Channel;
 
-/// Ordinary calls before a stream is opened. Most commands make fewer.
+/// Number of ordinary calls that are made before a stream is opened. Most commands make fewer calls than
+/// this.
 const CALLS_BEFORE: u32 = 8;
-/// Between tries to open a stream. A host of 0.2.0 has none.
+/// Minimum interval between attempts to open a stream. Hosts that run 0.2.0 do not support call streams.
 const OPEN_EVERY: Duration = Duration::from_secs(2);
-/// An envelope is this much longer than its message at most.
+/// Maximum number of bytes that an envelope adds to its message.
 const ENVELOPE_OVERHEAD: usize = 32;
 
 type Waiting = BTreeMap<u64, oneshot::Sender<Result<Bytes, Status>>>;
@@ -54,27 +57,28 @@ struct State {
 #[derive(Debug)]
 struct Stream {
     requests: mpsc::Sender<pb::Envelope>,
-    /// `None` until the server has accepted the stream, and after its end.
+    /// The calls that are waiting for replies. `None` until the server has accepted the stream, and again
+    /// after the stream has ended.
     waiting: Arc<Mutex<Option<Waiting>>>,
     pass: Option<HeaderValue>,
 }
 
 impl Calls {
-    /// `path`: that of the gRPC method. The stream runs on the current runtime.
+    /// Creates a call stream for the gRPC method at `path`. The stream runs on the current runtime.
     pub fn new(channel: Channel, path: &'static str) -> Calls {
         Calls(Arc::new(Inner { channel, path, runtime: Handle::current(), state: Mutex::default() }))
     }
 
-    /// The same over [another connection](Channel::another).
+    /// Creates a call stream to the same method over [another connection](Channel::another).
     #[must_use]
     pub fn another(&self) -> Calls {
         Calls::new(self.0.channel.another(), self.0.path)
     }
 
-    /// `None`: make an ordinary call.
+    /// Sends `request` on the stream. Returns `None` if the caller must make an ordinary call instead.
     ///
     /// # Errors
-    /// The connection broke, and the request may have arrived.
+    /// Fails if the connection broke, in which case the request may have arrived.
     pub async fn call<R: Message>(&self, request: &impl Message) -> Result<Option<R>, Status> {
         let Some(reply) = self.send(request) else { return Ok(None) };
         let Ok(reply) = reply.await else { return Ok(None) };
@@ -136,7 +140,7 @@ async fn deliver(
     while let Some(pb::Envelope { id, message }) = replies.message().await? {
         let reply = waiting.lock().as_mut().and_then(|waiting| waiting.remove(&id));
         if let Some((reply, message)) = reply.zip(message) {
-            // The caller may have its answer from another host.
+            // The receiver may have been dropped because the caller got its reply from another host.
             let _ = reply.send(Ok(message));
         }
     }

@@ -1,4 +1,4 @@
-//! gRPC channels that show who asks.
+//! gRPC channels that authenticate their requests.
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -16,12 +16,13 @@ use crate::in_process::Inside;
 use crate::traffic::Traffic;
 use crate::trust::Trust;
 
-/// A gRPC channel. In a closed cluster it adds the pass of its [`Trust`] to every request that shows none. Cheap to clone.
+/// A gRPC channel. In a closed cluster it adds the pass of its [`Trust`] to every request that has no pass
+/// yet. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Channel {
     inner: transport::Channel,
     connect: Connect,
-    /// If there is one, it is used instead of `inner`.
+    /// An in-process connection, which is used instead of `inner` if present.
     inside: Option<Inside>,
     trust: Option<Trust>,
     traffic: Arc<Mutex<Traffic>>,
@@ -45,24 +46,25 @@ impl Channel {
         Channel { inner: connect(), connect: Connect(Arc::new(connect)), inside: None, trust, traffic }
     }
 
-    /// The same over a connection of its own, which runs on the current runtime. Both count their traffic together.
+    /// Returns a channel to the same address over a separate connection, which runs on the current runtime.
+    /// Both channels share their traffic counters.
     #[must_use]
     pub fn another(&self) -> Channel {
         Channel { inner: (self.connect.0)(), ..self.clone() }
     }
 
-    /// Calls in memory do not count.
+    /// Returns the channel's network traffic. In-process calls are not counted.
     pub fn traffic(&self) -> Traffic {
         *self.traffic.lock()
     }
 
-    /// Calls the port in memory if it is [in this process](crate::in_process).
+    /// Makes the channel bypass the network if the port at `address` is [in this process](crate::in_process).
     #[must_use]
     pub fn or_inside(self, address: &str) -> Channel {
         Channel { inside: Inside::connect(address), ..self }
     }
 
-    /// What a request would show now.
+    /// Returns the pass that a request would present now.
     pub(crate) fn pass(&self) -> Option<HeaderValue> {
         self.trust.as_ref().and_then(Trust::pass)
     }

@@ -1,8 +1,8 @@
-//! What the kernel knows about time, beyond the standard library.
+//! Kernel clock information that the standard library does not expose.
 
 use std::time::Duration;
 
-/// The time since this host was started, including the time that it slept.
+/// Returns the time since this host booted, including time spent suspended.
 #[doc(hidden)]
 pub fn boot_time() -> Duration {
     let mut time = libc::timespec::default();
@@ -12,10 +12,11 @@ pub fn boot_time() -> Duration {
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
 
-/// Whether a time service keeps the wall clock right. Setting that clock by hand ends this.
+/// Returns whether a time service keeps the wall clock synchronized. Setting the clock by hand ends the
+/// synchronization.
 #[doc(hidden)]
 pub fn is_clock_synchronized() -> bool {
-    /// The kernel's estimate of the error grows to this while no service corrects the clock.
+    /// The value to which the kernel's error estimate grows while no service corrects the clock.
     const UNKNOWN_ERROR_US: libc::c_long = 16_000_000;
     // SAFETY: the struct has only integers.
     let mut state: libc::timex = unsafe { std::mem::zeroed() };

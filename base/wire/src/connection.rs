@@ -1,5 +1,5 @@
-//! Connections for requests, from clients and between daemons. No other code opens one, so what protects them ([`Trust`])
-//! belongs here.
+//! Connections for requests, from clients and between daemons. No other code opens such connections, so their
+//! protection ([`Trust`]) is applied here.
 
 use std::io;
 use std::pin::Pin;
@@ -23,16 +23,18 @@ use crate::patience::SLOW_HOST_MAX;
 use crate::traffic::{Counted, limit_unsent};
 use crate::trust::{HANDSHAKE_TIMEOUT, Trust, open_within};
 
-/// Connecting within a cluster takes one round trip. If it takes longer than this, packets were lost, and a new attempt
-/// succeeds sooner than the kernel's repetitions, which come ever more slowly.
+/// Timeout for a TCP connect, which takes one round trip within a cluster. If it takes longer than this,
+/// packets were lost, and a new attempt succeeds sooner than the kernel's retransmissions, which keep backing
+/// off.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// A channel tries to connect for each request that waits for a connection, one after another. If a host is silent, each try would take
-/// [`CONNECT_TIMEOUT`]. So a try that begins this soon after one that got no answer counts as part of it.
+/// A connection attempt that begins within this time after an unanswered attempt fails immediately. A channel
+/// makes one attempt for each waiting request in turn, so with an unresponsive host each request would
+/// otherwise take its own [`CONNECT_TIMEOUT`].
 const SAME_TRY: Duration = Duration::from_millis(10);
-/// gRPC inside TLS, as ALPN names it.
+/// The ALPN protocol name for gRPC inside TLS.
 const HTTP2: &[u8] = b"h2";
-/// How often the kernel looks after an idle connection, and after how many looks without an answer it closes it. It closes one
-/// whose bytes are not acknowledged for as long, too.
+/// Interval of the kernel's keepalive probes on an idle connection, which is closed after `IDLE_RETRIES`
+/// unanswered probes. A connection whose data goes unacknowledged for the same total time is closed too.
 const IDLE_INTERVAL: Duration = Duration::from_secs(2);
 const IDLE_RETRIES: u32 = 2;
 
@@ -43,36 +45,39 @@ pub struct AddressError {
     pub address: String,
 }
 
-/// What a connection is for.
+/// Flow control and keepalive settings, tuned to what a connection is used for.
 #[derive(Debug, Clone, Copy)]
 pub struct Purpose {
-    /// Bytes that the other side may send on one stream before they are read …
+    /// Flow control window of one stream: the bytes that the other side may send before they are read.
     pub stream_window: u32,
-    /// … and on all of them.
+    /// Flow control window of the whole connection, across all its streams.
     pub connection_window: u32,
     pub frame_bytes_max: u32,
-    /// A ping goes out after the first time, and must be answered within the second. Without pings, a channel stays broken
-    /// after a partition has healed.
+    /// The ping interval and the ping timeout, in that order. Without pings, a channel stays broken after a
+    /// partition has healed.
     pub ping: [Duration; 2],
-    /// Whether pings go out without a request, too. Otherwise the kernel watches idle connections, which wakes no process.
+    /// Whether pings are also sent while no request is in flight. Otherwise the kernel monitors idle
+    /// connections, which wakes no process.
     pub pings_idle: bool,
 }
 
-/// A channel to `address` ("host:port"). It connects at the first request, and again when the connection breaks. While it
-/// cannot connect, requests fail within a second or two. With a `trust`, connections are encrypted.
+/// Creates a channel to `address` ("host:port"). The channel connects on the first request, and reconnects
+/// when the connection breaks. While it cannot connect, requests fail within a second or two. Connections are
+/// encrypted if `trust` is given.
 ///
 /// # Errors
-/// Only if `address` is invalid. Must be called within a tokio runtime.
+/// Fails only if `address` is invalid. Must be called within a tokio runtime.
 pub fn connect(address: &str, purpose: &Purpose, trust: Option<&Trust>) -> Result<Channel, AddressError> {
     channel(address, purpose, tcp_connector(purpose), HANDSHAKE_TIMEOUT, trust)
 }
 
-/// Like [`connect`], but the connection survives while the process at the other end is slow or frozen, for up to [`SLOW_HOST_MAX`].
-/// The times in [`Purpose::ping`] apply to its kernel, which acknowledges packets however busy the process is. So a dead host or a
-/// partition is noticed as quickly as with `connect`. Callers must ask other replicas while this one is silent.
+/// Like [`connect`], but the connection survives for up to [`SLOW_HOST_MAX`] while the remote process is slow
+/// or frozen. The times in [`Purpose::ping`] apply to the remote kernel, which acknowledges packets however
+/// busy the process is. A dead host or a partition is therefore detected as quickly as with `connect`.
+/// Callers must try other replicas while this replica is unresponsive.
 ///
 /// # Errors
-/// As [`connect`].
+/// Fails in the same cases as [`connect`].
 pub fn connect_patiently(
     address: &str,
     purpose: &Purpose,
@@ -134,12 +139,12 @@ fn channel(
     Ok(Channel::new(move || endpoint.connect_with_connector_lazy(connector.clone()), channel_trust, traffic))
 }
 
-/// When a try to connect got no answer.
+/// The time at which a connection attempt last went unanswered.
 #[derive(Clone, Default)]
 struct Silence(Arc<Mutex<Option<Instant>>>);
 
 impl Silence {
-    /// Begins a try, unless it is part of one that got no answer.
+    /// Starts a connection attempt, or fails immediately if another attempt has just gone unanswered.
     fn begin(&self) -> io::Result<Instant> {
         let (now, last) = (Instant::now(), *self.0.lock());
         match last {
@@ -150,7 +155,7 @@ impl Silence {
         }
     }
 
-    /// A try has failed. If that took long, there was no answer.
+    /// Records a failed attempt. An attempt that took a long time counts as unanswered.
     fn note(&self, began: Instant) {
         if began.elapsed() >= CONNECT_TIMEOUT / 2 {
             *self.0.lock() = Some(Instant::now());
@@ -171,7 +176,7 @@ fn tcp_connector(purpose: &Purpose) -> HttpConnector {
     tcp
 }
 
-/// A connection in plain text, which ends when the cluster is closed (WI-11) or upgraded (WI-14).
+/// A plain-text connection, which is terminated when the cluster is closed (WI-11) or upgraded (WI-14).
 struct Plain {
     stream: TcpStream,
     trust: Trust,
@@ -183,7 +188,8 @@ fn plain(stream: TcpStream, trust: Trust) -> Plain {
     Plain { stream, trust, ends: Box::pin(async move { waits.plain_ends().await }) }
 }
 
-/// HTTP/2 reads all the time, so this notices the end at once.
+/// HTTP/2 always has a read pending, so the read side notices immediately when plain text is no longer
+/// allowed.
 impl AsyncRead for Plain {
     fn poll_read(
         self: Pin<&mut Self>,
@@ -191,7 +197,7 @@ impl AsyncRead for Plain {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        // A future that has ended must not be polled again.
+        // Check first, because the `ends` future must not be polled again after it has completed.
         this.trust.allows_plain()?;
         if let Poll::Ready(why) = this.ends.as_mut().poll(context) {
             return Poll::Ready(Err(why));
@@ -200,7 +206,8 @@ impl AsyncRead for Plain {
     }
 }
 
-/// Requests have a pass from the moment that the cluster is closed, and none of them may be written here.
+/// Requests carry a pass from the moment that the cluster is closed, and such a request must never be written
+/// in plain text.
 impl AsyncWrite for Plain {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
@@ -276,7 +283,8 @@ mod tests {
 
     #[tokio::test]
     async fn requests_to_a_silent_host_fail_together() {
-        // One connection fills the queue of this port. Then the kernel does not answer others.
+        // One connection fills the listen queue of this port, after which the kernel ignores further
+        // attempts.
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let listener = socket.listen(0).unwrap();

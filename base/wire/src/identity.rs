@@ -1,8 +1,9 @@
-//! The certificates of a cluster's hosts.
+//! The TLS certificates of a cluster's hosts.
 //!
-//! No file holds them, and people copy none. The key of the cluster's certificate authority follows from the cluster secret,
-//! which every daemon has. So each daemon signs a certificate for itself, and knows the key that the others sign with.
-//! Certificates are valid from 1970 to 9999, because a cluster must start whatever its clocks say (WI-10).
+//! The certificates are not stored in files, and operators never copy them. The key of the cluster's
+//! certificate authority is derived from the cluster secret, which every daemon has. Each daemon therefore
+//! signs its own certificate, and knows the key that the other daemons sign with. Certificates are valid from
+//! 1970 to 9999, because a cluster must start even if its clocks are wrong (WI-10).
 
 use std::error::Error;
 use std::io;
@@ -30,7 +31,8 @@ use tokio_rustls::{TlsAcceptor, TlsStream};
 use crate::buffered::Buffered;
 use crate::web_certificate::{BrowserCertificate, ByProtocol};
 
-/// The ciphers of TLS. AES-128 comes first: it is the fastest, and as strong as the keys of the certificates.
+/// Returns the TLS crypto provider. AES-128 is the preferred cipher, because it is the fastest and is as
+/// strong as the certificates' keys.
 #[expect(
     deprecated,
     reason = "the provider with post-quantum key exchange takes many times as long to build"
@@ -41,7 +43,7 @@ pub(crate) fn provider() -> CryptoProvider {
     provider
 }
 
-/// What the authority's key is derived for. Hosts of different versions must derive the same key.
+/// The context string for deriving the authority's key. Hosts of different versions must derive the same key.
 const PURPOSE: &[u8] = b"eggsfs certificate authority";
 
 /// The certificate authority of a cluster.
@@ -51,8 +53,8 @@ pub(crate) struct Authority {
 }
 
 impl Authority {
-    /// The key is HKDF-Expand (RFC 5869) of the cluster secret. One result in four billion is no key of P-256, and the next one
-    /// is taken instead.
+    /// Derives the authority from the cluster secret with HKDF-Expand (RFC 5869). One result in four billion
+    /// is not a valid P-256 key, in which case the next result is used.
     pub(crate) fn of(secret: &[u8; 32]) -> Authority {
         let secret = hmac::Key::new(hmac::HMAC_SHA256, secret);
         let mut attempt: u8 = 1;
@@ -66,13 +68,14 @@ impl Authority {
         }
     }
 
-    /// By this hash, clients recognise the authority without its secret.
+    /// Returns the hash of the authority's public key, with which clients recognize the authority without
+    /// having the secret.
     pub(crate) fn key_hash(&self) -> [u8; 32] {
         key_hash(&self.subject_public_key_info())
     }
 }
 
-/// SHA-256 of a public key in the form that certificates have it in (SubjectPublicKeyInfo, DER).
+/// Returns the SHA-256 of a public key that is encoded as in certificates (SubjectPublicKeyInfo, DER).
 pub(crate) fn key_hash(public_key: &[u8]) -> [u8; 32] {
     let mut hash = [0; 32];
     hash.copy_from_slice(digest::digest(&digest::SHA256, public_key).as_ref());
@@ -102,18 +105,19 @@ impl SigningKey for Authority {
     }
 }
 
-/// By what a port proves to other hosts that it belongs to the cluster.
+/// The TLS server identity with which a port proves to other hosts that it belongs to the cluster.
 #[derive(Debug, Clone)]
 pub struct Identity {
     tls: Arc<ServerConfig>,
 }
 
 impl Identity {
-    /// Signs a new certificate. Its name is `CLUSTER-ID.eggsfs`, and the host of the `advertised` address for programs that
-    /// expect that. Inside TLS the port speaks `protocols`, as ALPN names them.
+    /// Signs a new certificate. Its names are `CLUSTER-ID.eggsfs` and, for programs that expect it, the host
+    /// of the `advertised` address. `protocols` lists the ALPN names of the protocols that the port serves
+    /// inside TLS.
     ///
     /// # Errors
-    /// If the system has no entropy.
+    /// Fails if the system has no entropy.
     pub fn new(
         secret: &[u8; 32],
         cluster: Option<ClusterId>,
@@ -124,7 +128,7 @@ impl Identity {
         Ok(Identity { tls: Arc::new(tls) })
     }
 
-    /// Shows `browser` to browsers, and its own certificate to all others.
+    /// Presents the `browser` certificate to browsers, and the cluster certificate to all other clients.
     #[must_use]
     pub fn for_browsers(self, browser: Arc<BrowserCertificate>) -> Identity {
         let mut tls = Arc::unwrap_or_clone(self.tls);
@@ -132,21 +136,21 @@ impl Identity {
         Identity { tls: Arc::new(tls) }
     }
 
-    /// Finishes the handshake that a client begins on `stream`.
+    /// Performs the server side of the TLS handshake on `stream`.
     ///
     /// # Errors
-    /// If the client does not speak TLS 1.3, or is gone.
+    /// Fails if the client does not support TLS 1.3 or has disconnected.
     pub async fn accept(&self, stream: TcpStream) -> io::Result<Box<TlsStream<Buffered>>> {
-        // As in `Trust::encrypt`.
+        // Box the handshake to keep its large state out of the caller's future, as in `Trust::encrypt`.
         let stream = Box::pin(TlsAcceptor::from(Arc::clone(&self.tls)).accept(Buffered::new(stream))).await?;
         Ok(Box::new(TlsStream::Server(stream)))
     }
 }
 
-/// The certificate that signs those of all ports with this secret, as DER.
+/// Returns the DER-encoded CA certificate that signs the certificates of all ports with this secret.
 ///
 /// # Errors
-/// If the system has no entropy.
+/// Fails if the system has no entropy.
 pub fn authority_certificate(secret: &[u8; 32]) -> io::Result<Vec<u8>> {
     let (mut chain, _) = signed(secret, None, "localhost:0").map_err(io::Error::other)?;
     Ok(chain.swap_remove(1).to_vec())
@@ -164,12 +168,12 @@ fn server(
         .with_no_client_auth()
         .with_single_cert(chain, key)?;
     tls.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
-    // Connections last, so there is no need to resume earlier ones.
+    // Connections are long-lived, so session resumption is not needed.
     tls.send_tls13_tickets = 0;
     Ok(tls)
 }
 
-/// The certificate of this host and that of the authority, and the key of the first.
+/// Returns the certificate chain (this host's certificate, then the authority's) and the host's private key.
 pub(crate) fn signed(
     secret: &[u8; 32],
     cluster: Option<ClusterId>,
@@ -209,7 +213,8 @@ mod tests {
 
     use super::*;
 
-    /// Hosts of different versions, and logins that were given out, depend on it.
+    /// Hosts of different versions, and logins that were already issued, depend on the authority's key never
+    /// changing.
     #[test]
     fn the_key_of_the_authority_stays_the_same() {
         let hash = Authority::of(&[7; 32]).key_hash();

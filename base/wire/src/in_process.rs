@@ -1,4 +1,5 @@
-//! Connections to a port of this process, without socket, HTTP/2 and TLS (ADR 0056). The port checks their requests like all others.
+//! Connections to a port in the same process, which bypass sockets, HTTP/2 and TLS (ADR 0056). The port
+//! authenticates their requests like any other request.
 
 use std::collections::BTreeMap;
 
@@ -11,9 +12,9 @@ use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
 use tonic::body::Body;
 
-/// A request, and where its answer goes.
+/// A request and the channel for its response.
 pub type Call = (Request<Body>, oneshot::Sender<Response<Body>>);
-/// The port's end of a connection. Each caller waits for its answer, which bounds the queue.
+/// The port's end of a connection. Each caller waits for its response, which bounds the queue.
 pub type Calls = mpsc::UnboundedReceiver<Call>;
 
 static PORTS: Mutex<BTreeMap<String, mpsc::UnboundedSender<Calls>>> = Mutex::new(BTreeMap::new());
@@ -31,7 +32,7 @@ pub fn listen(addresses: impl IntoIterator<Item = String>) -> mpsc::UnboundedRec
 pub(crate) struct Inside(mpsc::UnboundedSender<Call>);
 
 impl Inside {
-    /// `None`: no port of this process has the address.
+    /// Connects to the port at `address`. Returns `None` if no port in this process has that address.
     pub fn connect(address: &str) -> Option<Inside> {
         let (sender, receiver) = mpsc::unbounded_channel();
         PORTS.lock().get(address)?.send(receiver).ok().map(|()| Inside(sender))
@@ -43,7 +44,8 @@ impl Inside {
 
     pub async fn call(self, request: Request<Body>) -> Response<Body> {
         let (answer, answered) = oneshot::channel();
-        // A slice would keep the caller's whole buffer, for as long as a disk hangs.
+        // Copy the data, because a slice would keep the caller's whole buffer alive for as long as a disk
+        // hangs.
         let copy = |frame: Frame<Bytes>| frame.map_data(|data| Bytes::copy_from_slice(&data));
         let _ = self.0.send((request.map(|body| Body::new(body.map_frame(copy))), answer));
         answered.await.unwrap_or_else(|_| Status::unavailable("the port is closed").into_http())

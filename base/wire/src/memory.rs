@@ -1,17 +1,19 @@
-//! How much memory this process may use, so that buffers, caches and indexes can follow the host.
+//! Determines how much memory this process may use, so that buffers, caches and indexes can be sized to the
+//! host.
 
 use std::fs;
 use std::path::Path;
 use std::sync::LazyLock;
 
-/// What is assumed where `/proc` cannot be read.
+/// The amount of memory that is assumed if `/proc` cannot be read.
 const UNKNOWN_BYTES: u64 = 2 << 30;
-/// The full sizes of all buffers of one program add up to about half of this.
+/// The amount of memory at which buffers reach their full size. The full sizes of all buffers of one program
+/// add up to about half of this.
 const AMPLE_BYTES: u64 = 4 << 30;
-/// Buffers do not shrink further below this much memory, because a single request must still fit.
+/// The amount of memory below which buffers stop shrinking, because a single request must still fit.
 const SCARCE_BYTES: u64 = 128 << 20;
 
-/// The host's memory in bytes, or the limit of this process's cgroup if that is less.
+/// Returns the host's memory in bytes, or the limit of this process's cgroup if that is less.
 pub fn of_host() -> u64 {
     let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
     let installed = installed(&read("/proc/meminfo")).unwrap_or(UNKNOWN_BYTES);
@@ -21,8 +23,8 @@ pub fn of_host() -> u64 {
 
 /// Scales the limit of a buffer, a cache or a number of concurrent requests to the memory of this process.
 ///
-/// Returns `full` with 4 GiB or more, and proportionally less down to 128 MiB. The result is rounded up. The memory is read only once, so
-/// all limits of a process agree.
+/// Returns `full` with 4 GiB or more, and proportionally less down to 128 MiB. The result is rounded up. The
+/// memory size is read only once, so all limits of a process are consistent.
 pub fn scaled(full: usize) -> usize {
     static MEMORY_BYTES: LazyLock<u64> = LazyLock::new(of_host);
     scaled_to(*MEMORY_BYTES, full)
@@ -39,9 +41,11 @@ fn installed(meminfo: &str) -> Option<u64> {
     kib.checked_mul(1024)
 }
 
-/// The lowest limit of the cgroups in `memberships` and of their parents, in version 1 or 2.
+/// Returns the lowest memory limit of the cgroups in `memberships` and their ancestors, for cgroup version 1
+/// or 2.
 ///
-/// `memory.high` counts as a limit: above it the kernel throttles the process almost to a halt, unless it can swap.
+/// `memory.high` counts as a limit: above it the kernel throttles the process almost to a halt, unless it can
+/// swap.
 fn cgroup_limit(memberships: &str, root: &Path) -> Option<u64> {
     let limit_of = |line: &str| {
         let (_, rest) = line.split_once(':')?;
@@ -51,7 +55,8 @@ fn cgroup_limit(memberships: &str, root: &Path) -> Option<u64> {
             "memory" => (root.join("memory"), &["memory.limit_in_bytes"]),
             _ => return None,
         };
-        // A container may see only its own group, at the root. "max" is not a number: no limit.
+        // A container may see only its own cgroup, at the root. The value "max" does not parse as a number,
+        // and means no limit.
         let groups = Path::new(group.trim_start_matches('/')).ancestors();
         let groups = groups.map(|at| hierarchy.join(at));
         let paths = groups.flat_map(|group| files.iter().map(move |file| group.join(file)));

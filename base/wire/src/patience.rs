@@ -1,8 +1,9 @@
-//! Waiting for hosts that are slow, without delaying failover from hosts that are dead (ADR 0033).
+//! Waits for slow hosts without delaying failover from dead hosts (ADR 0033).
 //!
-//! A host that is short of CPU looks like a frozen one until its reply arrives. Abandoning the request and sending it again adds to the
-//! host's work, and if every reply is late, no request ever succeeds. So a short timeout only decides when the other replicas are asked
-//! as well. The request to the slow replica stays in flight, and the first reply counts.
+//! A host that is short of CPU looks like a frozen host until its reply arrives. Abandoning the request and
+//! sending it again adds to the host's work, and if every reply is late, no request ever succeeds. A short
+//! timeout therefore only decides when the request is also sent to the other replicas (hedging). The request
+//! to the slow replica stays in flight, and the first reply wins.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,30 +16,35 @@ use crate::asker::Asker;
 
 /// How long a host whose kernel still acknowledges packets may take for a reply, a ping or a TLS handshake.
 pub const SLOW_HOST_MAX: Duration = Duration::from_secs(10);
-/// A reply that takes longer than this suggests an overloaded host. Round trips over a slow link stay below it.
+/// A reply that takes longer than this suggests an overloaded host. Round trips over a slow link stay below
+/// it.
 const QUICK_REPLY_MAX: Duration = Duration::from_millis(250);
-/// Background work rests this many times as long as replies are late. Dozens of loops poll, so each must be idle most of the time.
+/// Background work pauses for this multiple of the time by which replies are late. Dozens of loops poll, so
+/// each loop must be idle most of the time.
 const REST_FACTOR: u32 = 8;
 
 /// The time limits of one request.
 #[derive(Debug, Clone, Copy)]
 pub struct RequestLimits {
-    /// How long the request is repeated while all replicas refuse it or are unreachable. Zero allows one round.
+    /// How long the request is retried while all replicas reject it or are unreachable. Zero allows one
+    /// round.
     pub retry_for: Duration,
     /// How long the request may take while a replica has yet to reply.
     pub timeout: Duration,
 }
 
-/// Tracks how quickly replicas reply to one kind of request, and derives from that when to ask another replica.
+/// Tracks how quickly replicas reply to one kind of request, and derives from that when to ask another
+/// replica.
 #[derive(Debug)]
 pub struct Patience {
     hedge_after_min: Duration,
-    /// The durations of the last two successful attempts. Requests race to update them, which is harmless for an estimate.
+    /// The durations of the last two successful attempts. Requests race to update them, which is harmless for
+    /// an estimate.
     replies_ms: [AtomicU64; 2],
 }
 
 impl Patience {
-    /// While replies are quick, another replica is asked after `hedge_after_min` of silence.
+    /// Creates a tracker whose hedge delay is `hedge_after_min` while replies are quick.
     pub fn new(hedge_after_min: Duration) -> Patience {
         Patience { hedge_after_min, replies_ms: Default::default() }
     }
@@ -50,27 +56,29 @@ impl Patience {
         previous.store(last.swap(took_ms, Ordering::Relaxed), Ordering::Relaxed);
     }
 
-    /// The shorter of the last two reply times, so that a single late reply has no effect.
+    /// Returns the shorter of the last two reply times, so that a single late reply has no effect.
     fn reply_time(&self) -> Duration {
         let [last, previous] = self.replies_ms.each_ref().map(|ms| ms.load(Ordering::Relaxed));
         Duration::from_millis(last.min(previous))
     }
 
-    /// How long background work should pause between requests, to leave the CPU to users. Zero while replies are quick.
+    /// Returns how long background work should pause between requests, to leave the CPU to users. Zero while
+    /// replies are quick.
     pub fn rest(&self) -> Duration {
         (REST_FACTOR * self.reply_time().saturating_sub(QUICK_REPLY_MAX)).min(SLOW_HOST_MAX)
     }
 
-    /// How long a replica may be silent before another one is asked, in a request that may take `timeout`. Only late replies raise the
-    /// delay. Silence does not, so a dead host cannot slow down failover.
+    /// Returns how long to wait for a replica before trying another, in a request that may take `timeout`.
+    /// Only late replies raise the delay. Missing replies do not, so a dead host cannot slow down failover.
     pub fn hedge_after(&self, timeout: Duration) -> Duration {
         (2 * self.reply_time()).min(timeout / 2).max(self.hedge_after_min)
     }
 
-    /// Asks the replicas of `target` until one replies. `attempt` sends the request once, and needs no timeout of its own.
+    /// Tries the replicas of `target` until a replica replies. `attempt` sends the request once, and needs no
+    /// timeout of its own.
     ///
     /// # Errors
-    /// If no replica has given the answer within `limits`.
+    /// Fails if no replica has answered within `limits`.
     pub async fn ask<T, F: Future<Output = Outcome<T>>>(
         &self,
         asker: &Asker,

@@ -1,7 +1,8 @@
-//! Who runs a port of this host that does not speak TLS.
+//! Determines which user runs a local port that does not support TLS.
 //!
-//! A service of 0.1.0 cannot prove that it belongs to the cluster, and any user can listen on its port while it is down. So the kernel
-//! is asked who has accepted the connection. Its tables in `/proc` are slower than netlink, but the systemd units allow them.
+//! A 0.1.0 service cannot prove that it belongs to the cluster, and any user can listen on its port while it
+//! is down. This module therefore asks the kernel which user accepted the connection. It reads the tables in
+//! `/proc`, which are slower than netlink but are allowed by the systemd units.
 
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
@@ -12,15 +13,16 @@ use tokio::net::TcpStream;
 use crate::trust::is_local;
 
 const TABLES: [&str; 2] = ["/proc/thread-self/net/tcp", "/proc/thread-self/net/tcp6"];
-/// The states of a socket that is connected, and of one whose handshake is not finished.
+/// The TCP state codes of an established socket and of a socket whose handshake is not finished.
 const CONNECTED: [&str; 2] = ["01", "03"];
 const ROOT: u32 = 0;
-/// A socket has no owner until it is accepted. The pauses between the looks double, and add up to two seconds.
+/// Initial pause between checks for a socket's owner, which is unset until the socket is accepted. The pause
+/// doubles each time, for a total of two seconds.
 const PAUSE_MIN: Duration = Duration::from_millis(2);
 const LOOKS_MAX: u32 = 10;
 
-/// Checks that the other end of a connection is on another host, or belongs to a user who can read the secret anyway: the user of this
-/// process, root, or the owner of the secret's file.
+/// Checks that the other end of a connection is on another host, or belongs to a user who can read the secret
+/// anyway: the user of this process, root, or the owner of the secret's file.
 pub(crate) async fn check(stream: &TcpStream, secret_owner: Option<u32>) -> io::Result<()> {
     let own = stream.local_addr()?;
     let other = stream.peer_addr()?;
@@ -43,15 +45,18 @@ pub(crate) async fn check(stream: &TcpStream, secret_owner: Option<u32>) -> io::
     refused("an unknown user")
 }
 
-/// Whether this is any of the host's addresses: the kernel finds a route only from those. No packet is sent. A bind alone would not tell,
-/// because `ip_nonlocal_bind` allows every address.
+/// Returns whether `address` is one of this host's addresses, by checking that the kernel finds a route from
+/// it. No packet is sent. A successful bind alone would not prove it, because `ip_nonlocal_bind` allows every
+/// address.
 fn is_of_this_host(address: SocketAddr) -> bool {
-    // A connection to an IPv6 address of this host comes from the same address, which `is_local` sees.
+    // A connection to an IPv6 address of this host originates from that same address, which `is_local`
+    // already detects.
     let ip = address.ip().to_canonical();
     ip.is_ipv4() && UdpSocket::bind((ip, 0)).and_then(|socket| socket.connect((ip, address.port()))).is_ok()
 }
 
-/// The owners of all sockets that connect these ports, at any address. `None`: one has no owner yet.
+/// Returns the owners of all sockets that connect these two ports, at any address. Returns `None` if any of
+/// the sockets has no owner yet.
 fn owners(tables: &str, from: u16, to: u16) -> Option<Vec<u32>> {
     let from = format!(":{from:04X}");
     let to = format!(":{to:04X}");
@@ -80,7 +85,7 @@ mod tests {
         };
         let owners = |lines: &[String]| owners(&lines.concat(), 5000, 40_000);
         assert_eq!(owners(&[line("01", 7, 1), line("06", 0, 0), line("01", 8, 2)]), Some(vec![7, 8]));
-        // The kernel says that these are root's.
+        // The kernel reports sockets without an inode as owned by root.
         assert_eq!(owners(&[line("01", 7, 1), line("01", 0, 0)]), None);
         assert_eq!(owners(&[line("06", 0, 0)]), Some(vec![]));
         assert_eq!(super::owners(&line("01", 7, 1), 40_000, 5000), Some(vec![]));

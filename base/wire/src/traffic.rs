@@ -1,4 +1,5 @@
-//! Counts the bytes that pass a connection. On a full link a message takes seconds, and only its bytes show that the host is working.
+//! Counts the bytes that pass through a connection. On a saturated link a message takes seconds, and only the
+//! flow of its bytes shows that the host is working.
 
 use std::io;
 use std::pin::Pin;
@@ -10,24 +11,27 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
-/// Shorter reads are pings and headers, which a host with a hung disk sends too.
+/// Minimum size of a read that counts as payload. Shorter reads are pings and headers, which a host with a
+/// hung disk sends too.
 const CONTENTS_BYTES_MIN: usize = 256;
-/// What the kernel takes of a connection before it can send it. That lasts for a fifth of a millisecond at 10 Gbit/s.
+/// Maximum number of unsent bytes that the kernel buffers per connection. That lasts for a fifth of a
+/// millisecond at 10 Gbit/s.
 const UNSENT_BYTES_MAX: u32 = 256 << 10;
 
-/// What has passed the connections of a [`Channel`](crate::Channel).
+/// Traffic counters for the connections of a [`Channel`](crate::Channel).
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Traffic {
     pub sent_bytes: u64,
     pub received_bytes: u64,
-    /// When contents have last arrived.
+    /// When payload data last arrived.
     pub received_at: Option<Instant>,
 }
 
-/// By default the kernel takes megabytes. Short messages would wait behind them, and they are still sent after their request was given up.
+/// Limits the unsent data that the kernel buffers for a non-loopback `stream`. By default it buffers
+/// megabytes, which would delay short messages and would still be sent after their request was abandoned.
 pub fn limit_unsent(stream: &TcpStream) {
     if stream.peer_addr().is_ok_and(|peer| !peer.ip().is_loopback()) {
-        // Without the limit, the connection still works.
+        // Ignore errors, because the connection still works without the limit.
         let _ = socket2::SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
     }
 }

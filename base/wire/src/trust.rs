@@ -1,11 +1,12 @@
-//! Encrypted connections, and by what the ports of a cluster are recognised.
+//! Encrypted connections, and verification that a port belongs to the cluster.
 //!
-//! A process that has a secret to show greets every port in TLS, also on its own host: any user can listen there while a service is down,
-//! and a local port may be forwarded to anywhere (WI-14).
+//! A process that has a secret to present starts every connection with TLS, even to its own host. Any user
+//! can listen on a local port while a service is down, and a local port may be forwarded anywhere (WI-14).
 //!
-//! A port of 0.1.0 answers that greeting in plain text at once, and can prove nothing. It gets a second connection without TLS only while
-//! the cluster may have such programs. No list is asked for which ports these are, since a list is older than the program that has just
-//! been started there, and the first connections of a host, which show its secret already, are made before it has any.
+//! A 0.1.0 port immediately answers the TLS hello in plain text, and cannot prove anything. It gets a second
+//! connection without TLS only while the cluster may still have such programs. No list of 0.1.0 ports is
+//! consulted, for two reasons: a list can be older than the program that has just started on a port, and a
+//! host's first connections, which already present its secret, are made before it has any list.
 
 use std::io;
 use std::sync::Arc;
@@ -34,13 +35,14 @@ use crate::buffered::Buffered;
 use crate::identity::{Authority, key_hash, provider};
 use crate::port_owner;
 
-/// A handshake takes one round trip, and a busy host its time. One that does not answer for this long is away.
+/// Timeout for a TLS handshake, which takes one round trip plus any delay on a busy host. A host that does
+/// not reply within this time is considered offline.
 pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
-/// What a process with a login shows until it has a pass. If it showed nothing, a port on the same host could take it for the local user
-/// who runs the cluster.
+/// The invalid pass that a process with a login presents until it has a real pass. Without any pass, a port
+/// on the same host could mistake the process for the local user who runs the cluster.
 const NO_PASS: &str = "none";
 
-/// A connection in plain text, or an encrypted one.
+/// A plain-text or encrypted connection.
 pub type Socket = Either<TcpStream, Box<TlsStream<Buffered>>>;
 
 /// The certificate of a host is not signed for this cluster.
@@ -48,37 +50,41 @@ pub type Socket = Either<TcpStream, Box<TlsStream<Buffered>>>;
 #[error("the host there has another cluster secret")]
 pub(crate) struct OtherSecret;
 
-/// What a process knows of its cluster before it connects: the key that the certificates of all hosts are signed with, whether
-/// the cluster is closed or upgraded, and the pass that requests show there. Clones share what they learn.
+/// The information that a process has about its cluster before it connects: the key that signs the
+/// certificates of all hosts, whether the cluster is closed or upgraded, and the pass that requests present.
+/// Clones share updates to this state.
 #[derive(Debug, Clone)]
 pub struct Trust {
     authority: [u8; 32],
     known: watch::Sender<Known>,
-    /// Whether it is used for block services only.
+    /// Whether this `Trust` is used only for connections to block services.
     is_for_blocks: bool,
-    /// The user who owns the file of the secret, and so may run a service of 0.1.0 on this host.
+    /// The user who owns the secret file, and who may therefore run a 0.1.0 service on this host.
     secret_owner: Option<u32>,
 }
 
 #[derive(Debug)]
 struct Known {
     is_closed: bool,
-    /// No store of 0.1.0 is left, or can return.
+    /// Whether no 0.1.0 store is left or can return.
     is_upgraded: bool,
-    /// As a header. It is marked as sensitive, so debug output does not have it.
+    /// The pass as an `authorization` header value. The value is marked as sensitive, so debug output omits
+    /// it.
     pass: Option<HeaderValue>,
 }
 
 impl Trust {
-    /// For a process that has the cluster secret. In a closed cluster it shows the pass of a daemon.
+    /// Creates the `Trust` of a process that has the cluster secret. In a closed cluster, its requests
+    /// present a daemon pass.
     pub fn of_secret(secret: &[u8; 32]) -> Trust {
         let trust = Trust::new(Authority::of(secret).key_hash(), false);
         trust.show(&Pass::of_daemon().sign(&pass::key(secret)));
         trust
     }
 
-    /// For a process with a login, which has the SHA-256 of the authority's public key (SubjectPublicKeyInfo, DER). Only closed
-    /// clusters give logins. Requests show an invalid pass until [`show`](Trust::show) has a good one.
+    /// Creates the `Trust` of a process with a login. `authority` is the SHA-256 of the authority's public
+    /// key (SubjectPublicKeyInfo, DER). Only closed clusters issue logins. Requests present an invalid pass
+    /// until [`show`](Trust::show) sets a valid pass.
     pub fn of_login(authority: [u8; 32]) -> Trust {
         let trust = Trust::new(authority, true);
         trust.show(NO_PASS);
@@ -90,29 +96,30 @@ impl Trust {
         Trust { authority, known, is_for_blocks: false, secret_owner: None }
     }
 
-    /// The same for a secret from a file of this user.
+    /// Records `user` as the owner of the secret file.
     #[must_use]
     pub fn owned_by(self, user: Option<u32>) -> Trust {
         Trust { secret_owner: user, ..self }
     }
 
-    /// The same for connections to block services. An upgraded cluster may still have some of 0.1.0, and while it is open they are sent
-    /// no secret.
+    /// Returns a clone for connections to block services. An upgraded cluster may still have 0.1.0 block
+    /// services, which receive no secret while the cluster is open.
     #[must_use]
     pub fn for_blocks(&self) -> Trust {
         Trust { is_for_blocks: true, ..self.clone() }
     }
 
-    /// A copy that shows its pass to an open cluster, too, and so never speaks plain text. It shares nothing with this one.
+    /// Returns an independent copy that presents its pass even to an open cluster, and therefore never uses
+    /// plain text.
     #[must_use]
     pub fn as_if_closed(&self) -> Trust {
         let known = Known { is_closed: true, is_upgraded: true, pass: self.known.borrow().pass.clone() };
         Trust { known: watch::Sender::new(known), ..self.clone() }
     }
 
-    /// Takes in the level that the cluster has switched to. After the first switch all stores speak TLS for good, so a port that does
-    /// not is none of them.
-    /// Returns whether this is how the process learns that.
+    /// Records the feature level that the cluster has switched to. After the first switch all stores
+    /// permanently use TLS, so a port without TLS cannot be a store. Returns true if this call is how the
+    /// process learned of the upgrade.
     pub fn learn_level(&self, level: u32) -> bool {
         level >= LEVEL_PAST
             && self.known.send_if_modified(|known| !std::mem::replace(&mut known.is_upgraded, true))
@@ -122,29 +129,30 @@ impl Trust {
         self.known.borrow().is_upgraded
     }
 
-    /// The hash by which hosts are recognised, for a login.
+    /// Returns the hash of the authority's key, which a login uses to verify hosts.
     pub fn authority(&self) -> [u8; 32] {
         self.authority
     }
 
-    /// Sets the pass for all later requests. A text that cannot be in a header changes nothing.
+    /// Sets the pass for all later requests. A pass that is not a valid header value is ignored.
     pub fn show(&self, pass: &str) {
         let Ok(mut header) = HeaderValue::try_from(format!("Bearer {pass}")) else { return };
         header.set_sensitive(true);
         self.known.send_if_modified(|known| {
             known.pass = Some(header);
-            // Nothing waits for a pass.
+            // Do not notify receivers, because no task waits for a pass.
             false
         });
     }
 
-    /// The header `authorization` of a request. An open cluster is shown none.
+    /// Returns the `authorization` header for a request, or `None` in an open cluster.
     pub(crate) fn pass(&self) -> Option<HeaderValue> {
         let known = self.known.borrow();
         if known.is_closed { known.pass.clone() } else { None }
     }
 
-    /// From now on, nothing is sent in plain text, or accepted that way from other hosts (WI-11). There is no way back.
+    /// Permanently marks the cluster as closed. From then on, nothing is sent in plain text or accepted in
+    /// plain text from other hosts (WI-11).
     pub fn close(&self) {
         self.known.send_if_modified(|known| !std::mem::replace(&mut known.is_closed, true));
     }
@@ -160,7 +168,7 @@ impl Trust {
         let _ = known.wait_for(|known| known.is_closed).await;
     }
 
-    /// Waits until connections in plain text must end, and returns why.
+    /// Waits until plain-text connections are no longer allowed, and returns the reason.
     pub async fn plain_ends(&self) -> io::Error {
         let mut known = self.known.subscribe();
         loop {
@@ -172,10 +180,10 @@ impl Trust {
         }
     }
 
-    /// Begins TLS on a connection, and agrees to speak `protocol` inside it, as ALPN names it.
+    /// Starts TLS on a connection, and negotiates the ALPN protocol `protocol`.
     ///
     /// # Errors
-    /// If the other end does not speak TLS, or its certificate is not of this cluster.
+    /// Fails if the other end does not support TLS, or if its certificate does not belong to this cluster.
     pub async fn encrypt(&self, stream: TcpStream, protocol: &[u8]) -> io::Result<Box<TlsStream<Buffered>>> {
         self.encrypt_within(stream, protocol, HANDSHAKE_TIMEOUT).await
     }
@@ -188,7 +196,8 @@ impl Trust {
     ) -> io::Result<Box<TlsStream<Buffered>>> {
         let name = ServerName::from(stream.peer_addr()?.ip());
         let config = self.config(protocol).map_err(io::Error::other)?;
-        // Its state has kilobytes, which would be part of every future that connects.
+        // Box the handshake, because its state is kilobytes in size and would otherwise be part of every
+        // future that connects.
         let handshake = Box::pin(TlsConnector::from(Arc::new(config)).connect(name, Buffered::new(stream)));
         match tokio::time::timeout(timeout, handshake).await {
             Ok(stream) => Ok(Box::new(TlsStream::Client(stream?))),
@@ -210,8 +219,8 @@ impl Trust {
         Ok(config)
     }
 
-    /// Opens an encrypted connection. If the port turns out to be one of 0.1.0, the result is a new connection in plain text, if the
-    /// cluster may still have such a port.
+    /// Opens an encrypted connection. If the port turns out to run 0.1.0 and the cluster may still have such
+    /// ports, returns a new plain-text connection instead.
     async fn protect<F>(
         &self,
         protocol: &[u8],
@@ -250,15 +259,15 @@ impl Trust {
     }
 }
 
-/// Why rustls has ended a handshake. `None`: the connection broke.
+/// Returns the rustls error that ended a handshake, or `None` if the connection broke.
 fn tls_error(error: &io::Error) -> Option<&Error> {
     error.get_ref()?.downcast_ref()
 }
 
-/// Opens a connection with `connect`, on which `protocol` should be spoken. It is encrypted if there is a `trust`.
+/// Opens a connection for `protocol` by calling `connect`. The connection is encrypted if `trust` is given.
 ///
 /// # Errors
-/// Those of `connect`, and if the host there does not belong to the cluster.
+/// Fails if `connect` fails, or if the remote host does not belong to the cluster.
 pub async fn open<F>(trust: Option<&Trust>, protocol: &[u8], connect: impl Fn() -> F) -> io::Result<Socket>
 where
     F: Future<Output = io::Result<TcpStream>>,
@@ -269,7 +278,7 @@ where
 /// Like [`open`], with the given `timeout` for the TLS handshake.
 ///
 /// # Errors
-/// As [`open`].
+/// Fails in the same cases as [`open`].
 pub async fn open_within<F>(
     trust: Option<&Trust>,
     protocol: &[u8],
@@ -285,14 +294,14 @@ where
     }
 }
 
-/// Whether both ends of a connection are on this host, so that no other host can read it.
+/// Returns whether both ends of a connection are on this host, so that no other host can read it.
 pub fn is_local(stream: &TcpStream) -> bool {
     let (Ok(own), Ok(other)) = (stream.local_addr(), stream.peer_addr()) else { return false };
     is_loopback(other.ip()) || own.ip() == other.ip()
 }
 
-/// Accepts every certificate that one authority has signed, whatever its name is: an authority signs for one cluster only, and
-/// hosts may have any address.
+/// A verifier that accepts any certificate signed by one authority, regardless of the certificate's names. An
+/// authority signs for only one cluster, and hosts may have any address.
 #[derive(Debug)]
 struct SignedBy {
     authority: [u8; 32],
@@ -361,7 +370,8 @@ mod tests {
     const OTHER: [u8; 32] = [8; 32];
     const PROTOCOL: &[u8] = b"test";
 
-    /// A port that sends back what it receives, in TLS. A port of 0.1.0 takes TLS for an HTTP request that is malformed.
+    /// Starts a port that echoes its input over TLS. Without an `identity`, it acts like a 0.1.0 port, which
+    /// treats TLS as a malformed HTTP request.
     async fn echo(identity: Option<Identity>) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -390,7 +400,8 @@ mod tests {
         address
     }
 
-    /// Returns whether the connection is encrypted, and how many were opened.
+    /// Exchanges a message with `address`. Returns whether the connection was encrypted, and how many
+    /// connections were opened.
     async fn exchange(trust: &Trust, address: SocketAddr) -> (io::Result<bool>, usize) {
         let opened = AtomicUsize::new(0);
         let connect = || async {
@@ -422,12 +433,12 @@ mod tests {
             let (encrypted, opened) = exchange(&trust, address).await;
             assert_eq!((encrypted.unwrap(), opened), (true, 1));
         }
-        // Another secret is no reason to go on without encryption.
+        // A different secret must not cause a fallback to plain text.
         let (refused, opened) = exchange(&Trust::of_secret(&OTHER), address).await;
         let error = refused.unwrap_err();
         assert!(error.to_string().contains("another cluster secret"));
         assert_eq!(opened, 1);
-        // This is how a request that could not connect ends.
+        // Wrap the error in the way that a request reports a failure to connect.
         let status = Status::from_error(Box::new(ConnectError(error.into())));
         assert!(has_other_secret(&status) && !has_other_secret(&Status::unavailable("away")));
     }
@@ -454,7 +465,7 @@ mod tests {
         let trust = Trust::of_secret(&SECRET);
         trust.learn_level(LEVEL_PAST - 1);
         assert!(!exchange(&trust, address).await.0.unwrap());
-        // A replica that is behind takes nothing back.
+        // A lower level from a stale replica does not undo the upgrade.
         trust.learn_level(LEVEL_PAST);
         trust.learn_level(0);
         let (refused, opened) = exchange(&trust, address).await;

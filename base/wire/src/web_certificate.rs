@@ -1,7 +1,8 @@
-//! The certificate that a port shows to browsers.
+//! The certificate that a port presents to browsers.
 //!
-//! That of the cluster does not suit them: it is new at every start, so people would have to accept it again each time. This one is the
-//! operator's, or else a self-signed one that is made at its first use and kept in a file.
+//! The cluster certificate is unsuitable for browsers, because it changes at every start and users would have
+//! to accept it again each time. The browser certificate is either supplied by the operator, or is
+//! self-signed, created on first use and kept in a file.
 
 use std::fmt;
 use std::io::{ErrorKind, Write as _};
@@ -22,7 +23,7 @@ use tokio_rustls::rustls::sign::CertifiedKey;
 
 use crate::identity::{params, provider};
 
-/// The operator's files are read again after this time, so that a renewed certificate needs no restart.
+/// Interval at which the operator's files are reloaded, so that a renewed certificate needs no restart.
 const READ_INTERVAL: Duration = Duration::from_secs(30);
 
 pub struct BrowserCertificate {
@@ -35,16 +36,17 @@ enum Source {
 }
 
 impl BrowserCertificate {
-    /// A self-signed certificate for the host of the `advertised` address. `file` keeps it, with its key.
+    /// Uses a self-signed certificate for the host of the `advertised` address. The certificate and its key
+    /// are kept in `file`.
     pub fn own(file: PathBuf, advertised: &str) -> BrowserCertificate {
         let host = address::host(advertised).trim_matches(['[', ']']).to_owned();
         BrowserCertificate { source: Mutex::new(Source::Own { file, host, loaded: None }) }
     }
 
-    /// The certificate in these PEM files.
+    /// Loads the certificate from the PEM files `chain` and `key`.
     ///
     /// # Errors
-    /// As [`BrowserCertificate::use_files`].
+    /// Fails in the same cases as [`BrowserCertificate::use_files`].
     pub fn of_files(chain: &Path, key: &Path) -> Result<BrowserCertificate, String> {
         let loaded = read(chain, key)?;
         let read_at = Instant::now();
@@ -52,10 +54,10 @@ impl BrowserCertificate {
         Ok(BrowserCertificate { source: Mutex::new(source) })
     }
 
-    /// Shows the certificate in these PEM files from now on.
+    /// Switches to the certificate in the PEM files `chain` and `key`.
     ///
     /// # Errors
-    /// For people: the files cannot be read, or do not belong together.
+    /// Returns a human-readable message if the files cannot be read or do not belong together.
     pub fn use_files(&self, chain: &Path, key: &Path) -> Result<(), String> {
         *self.source.lock() = BrowserCertificate::of_files(chain, key)?.source.into_inner();
         Ok(())
@@ -65,10 +67,10 @@ impl BrowserCertificate {
         matches!(*self.source.lock(), Source::Own { .. })
     }
 
-    /// SHA-256 of the certificate, as browsers show it.
+    /// Returns the certificate's SHA-256 fingerprint, formatted as browsers display it.
     ///
     /// # Errors
-    /// If the system has no entropy.
+    /// Fails if the system has no entropy.
     pub fn fingerprint(&self) -> Result<String, String> {
         let current = self.current()?;
         let hash =
@@ -86,7 +88,8 @@ impl BrowserCertificate {
             Source::Operator { chain, key, loaded, read_at } => {
                 if read_at.elapsed() >= READ_INTERVAL {
                     *read_at = Instant::now();
-                    // In the middle of a renewal the two files do not match, and the old certificate serves.
+                    // The two files may not match in the middle of a renewal. Keep serving the old
+                    // certificate in that case.
                     match read(chain, key) {
                         Ok(renewed) => *loaded = renewed,
                         Err(why) => tracing::warn!(%why, "the certificate is not renewed"),
@@ -98,14 +101,14 @@ impl BrowserCertificate {
     }
 }
 
-/// For a port that has no other certificate.
+/// Serves the browser certificate to all clients, for a port that has no other certificate.
 impl ResolvesServerCert for BrowserCertificate {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         self.current().ok()
     }
 }
 
-/// Without the key.
+/// Omits the key.
 impl fmt::Debug for BrowserCertificate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("BrowserCertificate").finish_non_exhaustive()
@@ -127,7 +130,8 @@ fn parse(chain: &[u8], key: &[u8]) -> Result<Arc<CertifiedKey>, Box<dyn std::err
 
 fn make(file: &Path, host: &str) -> Result<Arc<CertifiedKey>, String> {
     let pem = self_signed(host).map_err(|error| error.to_string())?;
-    // Without the file, the certificate serves until the process ends. A file that was cut off is made again.
+    // Replace any existing file, which may be truncated. If the file cannot be written, the certificate lasts
+    // until the process exits.
     if std::fs::remove_file(file).err().is_none_or(|error| error.kind() == ErrorKind::NotFound) {
         let created = std::fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(file);
         let _ = created.and_then(|mut file| file.write_all(pem.as_bytes()));
@@ -146,8 +150,9 @@ fn self_signed(host: &str) -> Result<String, rcgen::Error> {
     Ok(pem("CERTIFICATE", params.self_signed(&key)?.der()) + &pem("PRIVATE KEY", key.serialized_der()))
 }
 
-/// Picks the certificate for a greeting. Browsers offer HTTP/1.1 beside HTTP/2. The programs of a cluster and gRPC libraries never do.
-/// wget and Node name no protocol, but a host, which the programs of a cluster never do.
+/// Selects the certificate based on the TLS hello. Browsers offer HTTP/1.1 alongside HTTP/2, which cluster
+/// programs and gRPC libraries never do. wget and Node send a server name but no ALPN protocol, which cluster
+/// programs never do either.
 #[derive(Debug)]
 pub(crate) struct ByProtocol {
     pub cluster: Arc<dyn ResolvesServerCert>,

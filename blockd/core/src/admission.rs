@@ -1,7 +1,7 @@
-//! Decides which requests are accepted: headers, certificates, sizes, ranges, room on the disk, and the bytes as they
-//! arrive.
+//! Decides which requests are accepted, by checking headers, certificates, sizes, ranges, free space, and the
+//! bytes as they arrive.
 //!
-//! Every refusal is a [`BlockError`]. The caller adds the request that it is about.
+//! Every rejection is a [`BlockError`]. The caller adds a description of the request.
 
 use eggs_proto::limits::{BLOCK_BYTES_MAX, DATA_MESSAGE_BYTES, PROTOCOL_VERSION, RESERVED_BLOCK_BYTES_MAX};
 use eggs_proto::{BlockError, BlockId, BlockServiceId, ClusterId, mac, pb};
@@ -10,18 +10,19 @@ use crate::identity::Identity;
 use crate::record::PageSums;
 use crate::record::record_bytes_max;
 
-/// The part of a disk that is kept free is 1/64 of it …
+/// Divisor for the reserve: by default, 1/64 of a disk is kept free.
 const RESERVE_SHARE: u64 = 64;
-/// … but at least room for a few folders and for the file system itself …
+/// Minimum size of the reserve, enough for a few directories and for the file system itself.
 const RESERVE_BYTES_MIN: u64 = 1 << 20;
-/// … and at most this much, since a large disk needs no more.
+/// Maximum size of the reserve. Even a large disk needs no more.
 const RESERVE_BYTES_MAX: u64 = 4 << 30;
-/// Metadata on the same file system (`eggsctl up`, hosts with one disk) must have room when blocks have none, so that
-/// names can still be removed. At least this much, or …
+/// Space that is reserved for metadata on the same file system (`eggsctl up`, hosts with one disk), so that
+/// files can still be removed when there is no space for blocks.
 const METADATA_BYTES: u64 = 192 << 20;
-/// … this share of a small file system.
+/// Divisor that caps `METADATA_BYTES` on a small file system, at a quarter of its capacity.
 const METADATA_SHARE: u64 = 4;
-/// Backups leave this much of it, or this share of a small file system. With less, three stores would go on refusing what adds data.
+/// Space that backups leave free for metadata, capped by `BESIDE_BACKUPS_SHARE` on a small file system. With
+/// less, three stores would keep rejecting operations that add data.
 const BESIDE_BACKUPS_BYTES: u64 = 128 << 20;
 const BESIDE_BACKUPS_SHARE: u64 = 8;
 
@@ -40,19 +41,19 @@ pub fn check_header(header: Option<&pb::RequestHeader>, cluster: ClusterId) -> R
     Ok(())
 }
 
-/// A write that may begin: only these bytes can become this block.
+/// An accepted write. Only bytes with this size and CRC can become the block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct WriteAdmission {
     pub block: BlockId,
-    /// 1 to [`BLOCK_BYTES_MAX`].
+    /// The block's size, from 1 to [`BLOCK_BYTES_MAX`].
     pub size: u32,
     pub crc: u32,
-    /// The proof for the writer, once the block is durable (BL-1).
+    /// The proof to return to the writer once the block is durable (BL-1).
     pub proof: mac::Mac,
 }
 
 impl WriteAdmission {
-    /// Decides about a write by its first message (BL-3).
+    /// Decides from a write's first message whether the write is accepted (BL-3).
     ///
     /// # Errors
     /// `UnknownBlockService`, `WrongSize`, `BadCertificate`.
@@ -79,7 +80,8 @@ impl WriteAdmission {
     }
 }
 
-/// Decides whether a block may be erased (BL-3). Returns the proof, which may leave once the erasure is durable (BL-5).
+/// Decides whether a block may be erased (BL-3). Returns the proof, which may be sent once the erasure is
+/// durable (BL-5).
 ///
 /// # Errors
 /// `UnknownBlockService`, `BadCertificate`.
@@ -96,7 +98,7 @@ pub fn admit_erase(identity: &Identity, request: &pb::EraseBlock) -> Result<mac:
     Ok(mac::erase_proof(key, service, block))
 }
 
-/// Whether `length` bytes from `offset` lie inside a block of `size` bytes.
+/// Checks that `length` bytes from `offset` lie inside a block of `size` bytes.
 ///
 /// # Errors
 /// `OutOfRange`.
@@ -107,7 +109,7 @@ pub fn check_range(size: u32, offset: u32, length: u32) -> Result<(), BlockError
     }
 }
 
-/// The bytes of a disk that blocks cannot use (BL-10).
+/// Returns the number of bytes of a disk that blocks may not use (BL-10).
 pub fn reserve(capacity_bytes: u64) -> u64 {
     let for_metadata = METADATA_BYTES.min(capacity_bytes / METADATA_SHARE);
     (capacity_bytes / RESERVE_SHARE).max(for_metadata).clamp(RESERVE_BYTES_MIN, RESERVE_BYTES_MAX)
@@ -122,13 +124,13 @@ pub struct Space {
 }
 
 impl Space {
-    /// The bytes that blocks can still use.
+    /// Returns the number of bytes that blocks can still use.
     pub fn available_bytes(self) -> u64 {
         self.free_bytes.saturating_sub(reserve(self.capacity_bytes))
     }
 
-    /// Whether a block of `size` bytes may begin while others that are arriving may still take
-    /// `promised_bytes` (BL-10).
+    /// Checks that a block of `size` bytes fits, given that `promised_bytes` are reserved for other blocks
+    /// that are still arriving (BL-10).
     ///
     /// # Errors
     /// `NoSpace`.
@@ -136,7 +138,7 @@ impl Space {
         self.admit_bytes(record_bytes_max(size), promised_bytes)
     }
 
-    /// The same for records that take `bytes` together.
+    /// Like `admit`, but for records that take `bytes` in total.
     ///
     /// # Errors
     /// `NoSpace`.
@@ -145,8 +147,9 @@ impl Space {
         if wanted <= self.available_bytes() { Ok(()) } else { Err(BlockError::NoSpace) }
     }
 
-    /// Whether a file of a backup fits. It may take up to half of the reserve, since a full disk frees its garbage only after a backup.
-    /// The rest stays for the journal, and for metadata on the same file system.
+    /// Checks that a backup file fits. Backups may use up to half of the reserve, because a full disk frees
+    /// its garbage only after a backup. The rest is kept for the journal, and for metadata on the same file
+    /// system.
     ///
     /// # Errors
     /// `NoSpace`.
@@ -157,7 +160,7 @@ impl Space {
     }
 }
 
-/// The bytes of one block while they arrive: counts them and computes their CRC.
+/// Counts the bytes of one block as they arrive, and computes their CRC.
 #[derive(Debug, Clone)]
 pub struct Receiving {
     size: u32,
@@ -167,7 +170,7 @@ pub struct Receiving {
 }
 
 impl Receiving {
-    /// For a block that is stored without the checksums of its pages.
+    /// Starts receiving a block that is stored without page checksums.
     pub fn new(size: u32, crc: u32) -> Receiving {
         Receiving { size, crc, received: 0, sums: PageSums::new(BlockId(0), 0) }
     }
@@ -179,8 +182,8 @@ impl Receiving {
     /// Adds the next piece.
     ///
     /// # Errors
-    /// `Malformed` for an empty or oversized piece (endless empty ones would hold a place for nothing), `WrongSize` if
-    /// there is more than was certified.
+    /// `Malformed` for an empty or oversized piece (an endless stream of empty pieces would occupy a write
+    /// slot), or `WrongSize` if there are more bytes than were certified.
     pub fn push(&mut self, piece: &[u8]) -> Result<(), BlockError> {
         if piece.is_empty() || piece.len() > DATA_MESSAGE_BYTES {
             return Err(BlockError::Malformed);
@@ -206,12 +209,12 @@ impl Receiving {
         Ok(())
     }
 
-    /// Bytes still to come.
+    /// Returns the number of bytes that have yet to arrive.
     pub fn missing(&self) -> u32 {
         self.size - self.received
     }
 
-    /// Checks that the block is complete and right.
+    /// Checks that the block is complete and has the expected CRC.
     ///
     /// # Errors
     /// `WrongSize` if bytes are missing, `WrongCrc`.
@@ -219,10 +222,10 @@ impl Receiving {
         self.into_sums().map(drop)
     }
 
-    /// The same, and returns the checksums of its pages in their stored form.
+    /// Like `finish`, but also returns the block's page checksums in their stored form.
     ///
     /// # Errors
-    /// As [`Receiving::finish`].
+    /// Same as [`Receiving::finish`].
     pub fn into_sums(self) -> Result<Vec<u8>, BlockError> {
         if self.missing() > 0 {
             return Err(BlockError::WrongSize);

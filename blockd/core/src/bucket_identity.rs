@@ -1,4 +1,4 @@
-//! The object `identity`: what makes a prefix of a bucket a block service.
+//! The object `identity`, which makes a prefix of a bucket a block service.
 //!
 //! ```text
 //! EggsFS bucket 1           2 if it has one of the last two lines, which 0.3.0 would not obey
@@ -12,16 +12,16 @@ use eggs_proto::{BlockServiceId, ClusterId};
 
 use crate::fence::Owner;
 
-/// The object is never longer.
+/// Maximum size of the object `identity`.
 pub const BUCKET_IDENTITY_BYTES_MAX: u64 = 256;
 
-/// What a bucket knows of itself.
+/// The contents of a bucket's `identity` object.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BucketIdentity {
     pub formatted_by: ClusterId,
     pub service: BlockServiceId,
     pub owner: Owner,
-    /// Of the key with which its objects are encrypted. `None`: they are plain.
+    /// Fingerprint of the key that encrypts the bucket's objects, or `None` if they are not encrypted.
     pub fingerprint: Option<u128>,
 }
 
@@ -39,7 +39,7 @@ impl BucketIdentity {
         format!("EggsFS bucket {version}\ncluster {formatted_by}\nservice {service}\n{more}")
     }
 
-    /// `None`: it is damaged, or a newer version has written it.
+    /// Parses an identity. Returns `None` if the text is damaged, or was written by a newer version.
     pub fn decode(text: &str) -> Option<BucketIdentity> {
         let value = |name: &str| text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
         let formatted_by = value("cluster")?.parse().ok()?;
@@ -52,7 +52,7 @@ impl BucketIdentity {
         };
         let fingerprint = value("key").and_then(|digits| u128::from_str_radix(digits, 16).ok());
         let identity = BucketIdentity { formatted_by, service, owner, fingerprint };
-        // This also refuses every line that was not understood.
+        // Comparing with the re-encoded text also rejects any line that was not understood.
         (identity.encode() == text).then_some(identity)
     }
 }

@@ -1,4 +1,4 @@
-//! The counter by which the registry notices that a disk is an older copy of itself (BL-15).
+//! The change counter that lets the registry notice when a disk is an older copy of itself (BL-15).
 //!
 //! ```text
 //! 12 bytes:  u64 value  u32 CRC of the value, both little-endian
@@ -8,8 +8,8 @@ use eggs_proto::Time;
 
 pub const COUNTER_BYTES: usize = 12;
 
-/// Returns the counter's value after a change at `now`. The counter follows the clock. If two copies of a disk have both changed, the copy
-/// with the later change therefore has the higher value.
+/// Returns the counter's value after a change at `now`. The counter follows the clock. If two copies of a
+/// disk have both changed, the copy with the later change therefore has the higher value.
 pub fn next(value: u64, now: Time) -> u64 {
     value.saturating_add(1).max(now.0)
 }
@@ -22,7 +22,7 @@ pub fn encode(value: u64) -> [u8; COUNTER_BYTES] {
     bytes
 }
 
-/// A damaged counter is 0, so its disk is checked.
+/// Decodes a counter. A damaged counter decodes as 0, which causes its disk to be checked.
 pub fn decode(bytes: &[u8]) -> u64 {
     let value = bytes.first_chunk().map_or(0, |value| u64::from_le_bytes(*value));
     if encode(value) == bytes { value } else { 0 }

@@ -1,7 +1,7 @@
 //! Decides which cluster may use a disk or a bucket, and which may take it over (BK-5).
 //!
-//! A restore makes a cluster with a new id, and with a higher count of restores than any that it has seen. So a disk only ever passes
-//! to a later cluster, and the old one cannot take it back.
+//! A restore creates a cluster with a new id, and with a restore count that is higher than any it has seen.
+//! So a disk only ever passes to a later cluster, and the old cluster cannot take it back.
 
 use eggs_proto::{BlockServiceId, ClusterId, pb};
 
@@ -9,21 +9,22 @@ use eggs_proto::{BlockServiceId, ClusterId, pb};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Owner {
     pub cluster: ClusterId,
-    /// That cluster's count of restores when it took the disk over. 0: it has formatted the disk.
+    /// The cluster's restore count when it took the disk over, or 0 if the cluster formatted the disk.
     pub restores: u32,
 }
 
-/// What a cluster may do with a disk or a bucket.
+/// Whether a cluster may use or take over a disk or a bucket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
     Use,
-    /// It may use it once the identity names it as the owner.
+    /// The cluster may use the disk or bucket after writing itself into the identity as the owner.
     TakeOver,
-    /// It must change nothing.
+    /// The cluster must not modify the disk or bucket.
     Refuse,
 }
 
-/// Whether the cluster `ours` may use a disk of `owner`. `is_listed`: its registry has the disk's id, or people gave the disk to its restore.
+/// Decides whether the cluster `ours` may use a disk that belongs to `owner`. `is_listed` is true if the
+/// registry of `ours` has the disk's id, or if an administrator passed the disk to the restore.
 pub fn decide(owner: Owner, ours: Owner, is_listed: bool) -> Verdict {
     if owner.cluster == ours.cluster {
         Verdict::Use
@@ -34,30 +35,30 @@ pub fn decide(owner: Owner, ours: Owner, is_listed: bool) -> Verdict {
     }
 }
 
-/// Whether the registry with this map has the id of a disk.
+/// Returns whether the cluster map lists the block service.
 pub fn is_listed(map: &pb::ClusterMapReply, service: BlockServiceId) -> bool {
     map.block_services.iter().any(|info| info.id == service.0)
 }
 
 impl Owner {
-    /// The owner of a disk that no restore has taken over.
+    /// Returns the owner of a disk that no restore has taken over.
     pub fn first(formatted_by: ClusterId) -> Owner {
         Owner { cluster: formatted_by, restores: 0 }
     }
 
-    /// The cluster with this map, as the owner of the disks that it takes over.
+    /// Returns the owner that the cluster with the given map records on the disks that it takes over.
     pub fn of_map(cluster: ClusterId, map: &pb::ClusterMapReply) -> Owner {
         // A read-only restore takes over nothing.
         let settings = map.backup_settings.as_ref().filter(|settings| !settings.is_read_only);
         Owner { cluster, restores: settings.map_or(0, |settings| settings.restores) }
     }
 
-    /// Whether a restore has made it the owner.
+    /// Returns whether this cluster became the owner through a restore.
     pub fn has_taken_over(self) -> bool {
         self.restores > 0
     }
 
-    /// For people: why the cluster `ours` is refused.
+    /// Returns a human-readable explanation of why the cluster `ours` is rejected.
     pub fn refusal(self, ours: ClusterId) -> String {
         let how = if self.has_taken_over() { "was taken over by a restore, and " } else { "" };
         format!("it {how}belongs to another cluster ({}; this is {ours})", self.cluster)
@@ -73,12 +74,13 @@ mod tests {
         let owner = |id, restores| Owner { cluster: ClusterId([id; 16]), restores };
         for (of_disk, ours, is_listed, verdict) in [
             (owner(1, 0), owner(1, 0), false, Verdict::Use),
-            // A restored cluster has formatted it.
+            // The disk was formatted by a restored cluster.
             (owner(2, 0), owner(2, 1), false, Verdict::Use),
             (owner(1, 0), owner(2, 0), true, Verdict::Refuse),
             (owner(1, 0), owner(2, 1), true, Verdict::TakeOver),
             (owner(1, 0), owner(2, 1), false, Verdict::Refuse),
-            // The old cluster, a second restore that did not see the first one, and one that did.
+            // The next three cases are the old cluster, a second restore that did not see the first, and a
+            // second restore that did.
             (owner(2, 1), owner(1, 0), true, Verdict::Refuse),
             (owner(2, 1), owner(3, 1), true, Verdict::Refuse),
             (owner(2, 1), owner(3, 2), true, Verdict::TakeOver),

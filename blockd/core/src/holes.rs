@@ -1,14 +1,16 @@
-//! Decides which part of an erased record is punched out of its segment, so that the hole really frees space (ADR 0019).
+//! Decides which part of an erased record is punched out of its segment, so that the hole really frees space
+//! (ADR 0019).
 //!
-//! Btrfs frees an extent only when no byte of it is in use, and it puts all records of one write into one extent. So a long record gets
-//! an extent of its own there before it is written. A short record is not punched, and counts as dead until its segment is compacted.
+//! Btrfs frees an extent only when no byte of it is in use, and it puts all records of one write into one
+//! extent. So a long record gets an extent of its own there before it is written. A short record is not
+//! punched, and counts as dead until its segment is compacted.
 
 use std::ops::Range;
 
 use crate::index::Location;
 use crate::record::{ALIGNED_BYTES_MIN, PAGE_BYTES};
 
-/// The unit in which a file system frees the space of holes.
+/// The granularity at which a file system frees the space of holes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Freeing {
     /// Every page of a hole is freed, as on ext4 and XFS.
@@ -18,11 +20,12 @@ pub enum Freeing {
 }
 
 impl Freeing {
-    /// The range to allocate with a call of its own before a record is written. The write that contains the record begins at
-    /// `write_offset`.
+    /// Returns the range to allocate with a separate call before a record is written. The write that contains
+    /// the record begins at `write_offset`.
     ///
-    /// The range includes the page of the header, so that a hard disk reads the record with one seek. Erasing overwrites the header,
-    /// which moves that page to another extent. The last partial page belongs to the next record.
+    /// The range includes the page of the header, so that a hard disk reads the record with one seek. Erasing
+    /// overwrites the header, which moves that page to another extent. The last partial page belongs to the
+    /// next record.
     pub fn own_extent(self, place: Location, write_offset: u32) -> Option<Range<u32>> {
         if self == Freeing::Pages {
             return None;
@@ -32,7 +35,7 @@ impl Freeing {
         Some(start..self.hole(place)?.end)
     }
 
-    /// The range to punch after a record was erased.
+    /// Returns the range to punch after a record was erased.
     pub fn hole(self, place: Location) -> Option<Range<u32>> {
         if self == Freeing::Extents && place.size < ALIGNED_BYTES_MIN {
             return None;

@@ -1,8 +1,9 @@
 //! The identity file: what makes a folder a disk of a cluster.
 //!
-//! Each disk has one small file, which is written when the disk is formatted, and again only when a restore takes
-//! the disk over ([`crate::fence`]). It is binary because nobody should edit it: the certificates of all blocks depend on
-//! the id and the key. Its CRC distinguishes a damaged file from a different one. All integers are little-endian.
+//! Each disk has one small file, which is written when the disk is formatted, and again only when a restore
+//! takes the disk over ([`crate::fence`]). It is binary because nobody should edit it: the certificates of
+//! all blocks depend on the id and the key. Its CRC distinguishes a damaged file from a different one. All
+//! integers are little-endian.
 //!
 //! ```text
 //! offset  size  field
@@ -26,17 +27,19 @@ use eggs_proto::{BlockServiceId, ClusterId, Time, mac};
 
 use crate::fence::Owner;
 
-/// Version of everything on a disk: 3 has segments, 2 had a file per block and is refused, as is what is newer.
+/// Version of the on-disk format. Version 3 has segments. Version 2, which had one file per block, is
+/// rejected, and so are newer versions.
 pub const DISK_FORMAT: u32 = 3;
-/// Version of the identity of a disk that was taken over, which earlier programs must refuse. All else on it keeps [`DISK_FORMAT`].
+/// Version of the identity file of a disk that was taken over, which earlier releases must reject. The rest
+/// of the disk keeps [`DISK_FORMAT`].
 const OWNED_FORMAT: u32 = 4;
 
 /// Name of the identity file in the folder of a disk.
 pub const IDENTITY_FILE: &str = "identity";
-/// The name of the identity file while a disk is being formatted. Before it gets its final name, the folder is not a
-/// disk.
+/// The name of the identity file while a disk is being formatted. The directory is not a disk until the file
+/// has been renamed.
 pub const IDENTITY_FILE_NEW: &str = "identity.new";
-/// The longest identity file of this version.
+/// Maximum size of an identity file of this version.
 pub const IDENTITY_BYTES_MAX: usize = FIXED + FAILURE_DOMAIN_BYTES_MAX + OWNER + CRC;
 
 const MAGIC: [u8; 8] = *b"EGGSDISK";
@@ -44,22 +47,22 @@ const FIXED: usize = 82;
 const OWNER: usize = 20;
 const CRC: usize = 4;
 
-/// What a disk knows of itself.
+/// The contents of a disk's identity file.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Identity {
-    /// The cluster that has formatted it, which may not be its [`Owner`].
+    /// The cluster that formatted the disk, which may not be its [`DiskOwner`].
     pub cluster: ClusterId,
     pub service: BlockServiceId,
     pub key: mac::Key,
     pub formatted_at: Time,
-    /// 2 and up.
+    /// The storage class, 2 or higher.
     pub storage_class: u8,
-    /// 1 to 64 bytes.
+    /// The failure domain in which the disk was formatted, 1 to 64 bytes long.
     pub failure_domain: String,
 }
 
 impl std::fmt::Debug for Identity {
-    /// Leaves out the key, because the output goes to logs.
+    /// Omits the key, because the output goes to logs.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Identity")
             .field("cluster", &self.cluster)
@@ -70,7 +73,7 @@ impl std::fmt::Debug for Identity {
     }
 }
 
-/// Why bytes are no identity.
+/// The reason why an identity cannot be decoded or encoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum IdentityError {
     #[error("format version {found} is newer than this program's ({OWNED_FORMAT})")]
@@ -86,18 +89,18 @@ pub enum IdentityError {
 }
 
 impl Identity {
-    /// The bytes of the identity file.
+    /// Returns the bytes of the identity file.
     ///
     /// # Errors
-    /// `Invalid` if a field could not be read back.
+    /// `Invalid` if a field has a value that decoding would reject.
     pub fn encode(&self) -> Result<Vec<u8>, IdentityError> {
         self.encode_owned(Owner::first(self.cluster))
     }
 
-    /// The same for a disk that a restore may have taken over.
+    /// Like `encode`, but for a disk that a restore may have taken over.
     ///
     /// # Errors
-    /// As [`Identity::encode`].
+    /// Same as [`Identity::encode`].
     pub fn encode_owned(&self, owner: Owner) -> Result<Vec<u8>, IdentityError> {
         self.validate().map_err(IdentityError::Invalid)?;
         if owner.cluster.0 == [0; 16] || !owner.has_taken_over() && owner.cluster != self.cluster {
@@ -127,16 +130,19 @@ impl Identity {
         Ok(bytes)
     }
 
+    /// Decodes an identity file.
+    ///
     /// # Errors
-    /// `Newer` when a later version wrote it, `Damaged` for anything else that is not an identity.
+    /// `Newer` or `Older` if the file has an unsupported version, and `Damaged` for anything else that is not
+    /// an identity.
     pub fn decode(bytes: &[u8]) -> Result<Identity, IdentityError> {
         Identity::decode_owned(bytes).map(|(identity, _)| identity)
     }
 
-    /// The same with the owner of the disk.
+    /// Like `decode`, but also returns the owner of the disk.
     ///
     /// # Errors
-    /// As [`Identity::decode`].
+    /// Same as [`Identity::decode`].
     pub fn decode_owned(bytes: &[u8]) -> Result<(Identity, Owner), IdentityError> {
         let damaged = IdentityError::Damaged;
         if bytes.get(..8) != Some(&MAGIC[..]) {
@@ -153,7 +159,8 @@ impl Identity {
             return Err(IdentityError::Older { found: version });
         }
         let length = u32_at(bytes, 12).ok_or(damaged("it is cut off"))?;
-        // A takeover of a full disk was interrupted after it had made room for the owner.
+        // Ignore the zeros that remain if the takeover of a full disk was interrupted after extending the
+        // file for the owner.
         let bytes = bytes.strip_suffix(&[0; OWNER]).unwrap_or(bytes);
         if length as usize != bytes.len() || bytes.len() < FIXED + CRC {
             return Err(damaged("it is not as long as it says"));
@@ -195,10 +202,10 @@ impl Identity {
     }
 }
 
-/// Whether `domain` can name a failure domain.
+/// Checks that `domain` is a valid name for a failure domain.
 ///
 /// # Errors
-/// What is wrong with it.
+/// A description of the problem.
 pub fn failure_domain(domain: &str) -> Result<(), &'static str> {
     if domain.is_empty() || domain.len() > FAILURE_DOMAIN_BYTES_MAX {
         return Err("a failure domain has 1 to 64 bytes");

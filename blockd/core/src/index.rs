@@ -1,7 +1,8 @@
-//! Knows the place of each block, and the contents of each segment.
+//! The index, which tracks the location of each block and the usage of each segment.
 //!
-//! It is only in memory: about 40 bytes per block (24 of key and place, in nodes that are two thirds full), 56 at
-//! worst. It can always be rebuilt from the segments ([`crate::recovery`]), and quickly from the journal.
+//! The index is kept only in memory. It takes about 40 bytes per block (24 for the key and the location, in
+//! nodes that are two thirds full), and 56 at worst. It can always be rebuilt from the segments
+//! ([`crate::recovery`]), and quickly from the journal.
 
 use std::collections::BTreeMap;
 
@@ -10,39 +11,43 @@ use eggs_proto::BlockId;
 use crate::holes::Freeing;
 use crate::record::Extent;
 
-/// The most blocks on one disk, however much memory there is. Compaction goes through the whole index for each segment.
+/// Maximum number of blocks on one disk, regardless of memory, because compaction scans the whole index for
+/// each segment.
 pub const BLOCKS_PER_DISK_MAX: usize = 1 << 28;
-/// The limit of a disk is at least this by default, as it was up to 0.3.0 …
+/// Lower bound on a disk's default block limit. Up to 0.3.0, this was the limit.
 pub const BLOCKS_PER_DISK_DEFAULT: usize = 1 << 24;
-/// … and at least this with any setting.
+/// Lower bound on a disk's block limit with any setting.
 const BLOCKS_PER_DISK_MIN: usize = 1 << 10;
-/// The memory for one block at the worst moment: its place in the index, and two entries of the journal while that is read.
+/// Peak memory use for one block: its index entry, plus two journal entries while the journal is read.
 const PEAK_BYTES_PER_BLOCK: u64 = 128;
-/// By default the indexes may take one part in this many of the host's memory at that moment.
+/// Divisor for the default memory budget: at their peak, the indexes may use half of the host's memory.
 const MEMORY_PARTS: u64 = 2;
-/// A segment is compacted when at least one part in this many is dead.
+/// Divisor for the compaction threshold: a segment is compacted when at least half of it is dead.
 const DEAD_SHARE: u64 = 2;
-/// On a full or idle disk, a segment is compacted when one part in this many is dead.
+/// Divisor for the compaction threshold on a full or idle disk: a segment is compacted when an eighth of it
+/// is dead.
 const DEAD_SHARE_EAGER: u64 = 8;
-/// Compaction also requires at least this many dead bytes in the segment.
+/// Minimum number of dead bytes for a segment to be worth compacting.
 const DEAD_BYTES_MIN: u64 = 1 << 20;
 
-/// The most blocks on each of `disks` disks whose indexes share `budget` bytes, or else a part of the host's memory.
+/// Returns the block limit for each of `disks` disks whose indexes share `budget` bytes, or by default a
+/// share of the host's memory.
 pub fn blocks_max(budget: Option<u64>, host_bytes: u64, disks: usize) -> usize {
     let bytes = budget.unwrap_or(host_bytes / MEMORY_PARTS) / disks.max(1) as u64;
     let least = if budget.is_some() { BLOCKS_PER_DISK_MIN } else { BLOCKS_PER_DISK_DEFAULT };
     usize::try_from(bytes / PEAK_BYTES_PER_BLOCK).unwrap_or(usize::MAX).clamp(least, BLOCKS_PER_DISK_MAX)
 }
 
-/// The free bytes that a disk reports. They fall to none over the last tenth of its limit of blocks, so placement avoids the disk as
-/// it does a full one. A sudden fall would make the janitor move blocks away and back forever.
+/// Returns the free bytes that a disk reports. The value falls to zero over the last tenth of the disk's
+/// block limit, so placement avoids the disk like a full one. A sudden drop would make the janitor move
+/// blocks away and back forever.
 pub fn offered_bytes(available_bytes: u64, blocks: u64, blocks_max: u64) -> u64 {
     let tenth = (blocks_max / 10).max(1);
     let left = blocks_max.saturating_sub(blocks).min(tenth);
     (u128::from(available_bytes) * u128::from(left) / u128::from(tenth)) as u64
 }
 
-/// Where a block lies.
+/// The location of a block on a disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Location {
     pub segment: u32,
@@ -57,31 +62,33 @@ impl Location {
     }
 }
 
-/// What a segment holds.
+/// Space usage of one segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct SegmentUse {
     pub live_blocks: u32,
-    /// The bytes of their records.
+    /// Total size of the records of the live blocks.
     pub live_bytes: u64,
     /// The bytes of the segment on the disk, without its holes.
     pub disk_bytes: u64,
-    /// Nothing is written to it any more.
+    /// Whether the segment is sealed, so that no more records are appended to it.
     pub sealed: bool,
-    /// Its dead bytes when it could not be emptied.
+    /// The segment's dead bytes when compaction last failed to empty it.
     stuck_at: Option<u64>,
     /// The bytes of holes that the file system may not have freed ([`Index::punched`]).
     doubtful_bytes: u64,
 }
 
 impl SegmentUse {
-    /// Bytes of erased blocks, which compaction would free.
+    /// Returns the bytes of erased blocks, which compaction would free.
     pub fn dead_bytes(&self) -> u64 {
         self.disk_bytes.saturating_sub(self.live_bytes)
     }
 
-    /// Whether compaction would free enough for the bytes that it must copy. If `is_eager`, a smaller gain is enough.
+    /// Returns whether compaction would free enough space for the bytes that it must copy. If `is_eager` is
+    /// set, a smaller gain is enough.
     ///
-    /// Most doubtful holes are in fact free, so they justify a compaction only if that copies no more than their size.
+    /// Most doubtful holes (see `doubtful_bytes`) are in fact free, so they justify a compaction only if it
+    /// copies no more than their size.
     pub fn is_wasteful(&self, is_eager: bool) -> bool {
         let dead = self.dead_bytes();
         let is_enough =
@@ -92,11 +99,11 @@ impl SegmentUse {
     }
 }
 
-/// What a disk holds.
+/// Block counts and space usage of a disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Totals {
     pub blocks: u64,
-    /// The bytes of their records.
+    /// Total size of the records of all blocks.
     pub used_bytes: u64,
     pub dead_bytes: u64,
     pub segments: u64,
@@ -115,7 +122,7 @@ impl Index {
         self.blocks.get(&block).copied()
     }
 
-    /// Sets the place of a block, and returns the former one.
+    /// Sets the location of a block, and returns its previous location.
     pub fn put(&mut self, block: BlockId, place: Location) -> Option<Location> {
         let before = self.blocks.insert(block, place);
         if let Some(before) = before {
@@ -128,7 +135,7 @@ impl Index {
         before
     }
 
-    /// Removes a block, and returns its place.
+    /// Removes a block, and returns its location.
     pub fn remove(&mut self, block: BlockId) -> Option<Location> {
         let place = self.blocks.remove(&block)?;
         self.release(place);
@@ -154,8 +161,9 @@ impl Index {
 
     /// Records a new hole in a segment.
     ///
-    /// A file system that frees only whole extents keeps the hole if its record shares an extent with others. That happens to records
-    /// of earlier releases, and in segments that were copied or defragmented. No unprivileged call shows it, so the hole is doubtful.
+    /// A file system that frees only whole extents does not free the hole if its record shares an extent with
+    /// other records. That happens to records from earlier releases, and in segments that were copied or
+    /// defragmented. No unprivileged call reveals this, so the hole counts as doubtful.
     pub fn punched(&mut self, segment: u32, bytes: u32, freeing: Freeing) {
         self.grow(segment, -i64::from(bytes));
         if freeing == Freeing::Extents {
@@ -163,8 +171,8 @@ impl Index {
         }
     }
 
-    /// Sets the space of a segment from its file's length and allocated bytes. Space after the end does not count, because XFS
-    /// allocates ahead and takes that back by itself.
+    /// Sets the space of a segment from its file's length and allocated bytes. Space after the end does not
+    /// count, because XFS preallocates it and reclaims it automatically.
     pub fn measured_file(&mut self, segment: u32, length: u64, allocated_bytes: u64, freeing: Freeing) {
         self.measured(segment, allocated_bytes.min(length));
         if freeing == Freeing::Extents {
@@ -183,7 +191,7 @@ impl Index {
         self.segments.entry(segment).or_default().sealed = true;
     }
 
-    /// Removes a segment with its blocks, and returns how many the index still had there.
+    /// Removes a segment and its blocks, and returns how many blocks the index still had in it.
     pub fn drop_segment(&mut self, segment: u32) -> usize {
         let before = self.blocks.len();
         if self.segments.get(&segment).is_some_and(|used| used.live_blocks > 0) {
@@ -215,7 +223,7 @@ impl Index {
         self.blocks.iter().map(|(&block, &place)| (block, place))
     }
 
-    /// The blocks from `first` on, by id.
+    /// Returns the blocks from `first` onwards, in order of id.
     pub fn blocks_from(&self, first: BlockId) -> impl Iterator<Item = (BlockId, Location)> + '_ {
         self.blocks.range(first..).map(|(&block, &place)| (block, place))
     }
@@ -237,25 +245,26 @@ impl Index {
         }
     }
 
-    /// The sealed segment that frees the most space for the bytes that must be copied, if one is worth it: an empty one
-    /// first, then the one with the largest dead share. `is_eager` means that the disk is full or idle.
+    /// Returns the sealed segment that frees the most space for the bytes that must be copied, if any is
+    /// worth compacting. An empty segment comes first, then the segment with the largest dead fraction.
+    /// `is_eager` means that the disk is full or idle.
     pub fn victim(&self, is_eager: bool) -> Option<u32> {
         let worth = |used: &SegmentUse| {
             let dead = used.dead_bytes();
             let more_than_when_stuck = used.stuck_at.is_none_or(|then| dead > then + DEAD_BYTES_MIN);
             used.live_blocks == 0 || (more_than_when_stuck && used.is_wasteful(is_eager))
         };
-        // In per mille, to compare without fractions.
+        // The fraction is in per mille, so that it can be compared as an integer.
         let dead_share = |used: &SegmentUse| {
             if used.live_blocks == 0 { 1001 } else { used.dead_bytes() * 1000 / used.disk_bytes.max(1) }
         };
         let candidates = self.segments.iter().filter(|(_, used)| used.sealed && worth(used));
-        // The lowest number among equals.
+        // Ties go to the lowest segment number.
         candidates.rev().max_by_key(|(_, used)| dead_share(used)).map(|(&number, _)| number)
     }
 }
 
-// The name of 0.2.0.
+// The name that this type had in 0.2.0.
 #[doc(hidden)]
 pub use self::Location as Place;
 

@@ -1,9 +1,11 @@
-//! The journal records where blocks lie, in the order in which they were written, so that a disk opens quickly.
+//! The journal records the locations of blocks in the order in which they were written, so that a disk opens
+//! quickly.
 //!
-//! It is a file of 32-byte entries. It is appended to, and rewritten when most of its entries are out of date. It is
-//! made durable only for what no other file records for certain: that a block is erased. Everything else in it may be
-//! lost. Blocks in segments that it does not call sealed are found by reading these. If the journal is missing, or
-//! damaged in the middle, all segments are read ([`crate::recovery`]). All integers are little-endian.
+//! The journal is an append-only file of 32-byte entries, and is rewritten when most of its entries are
+//! obsolete. It is synced only for erasures, which no other file records reliably. All other entries may be
+//! lost. Blocks in segments that the journal does not record as sealed are found by scanning those segments.
+//! If the journal is missing, or damaged in the middle, all segments are scanned ([`crate::recovery`]). All
+//! integers are little-endian.
 //!
 //! ```text
 //! head, 32 bytes:   "EGGSJRNL"  u32 format version  u32 zero  u64 block service id  u32 zero  u32 CRC of the 28 before
@@ -36,13 +38,13 @@ pub enum Entry {
 /// How a journal ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum End {
-    /// It ends after this many bytes. Anything that follows was never made durable.
+    /// The valid part of the journal has this length in bytes. Anything that follows was never made durable.
     At(u64),
     /// There are valid entries after an invalid one, so something in the middle is damaged.
     Damaged,
 }
 
-/// The head of the journal of a disk.
+/// Returns the header of a disk's journal.
 pub fn head(service: BlockServiceId) -> [u8; ENTRY_BYTES] {
     let mut bytes = [0; ENTRY_BYTES];
     bytes[..8].copy_from_slice(&MAGIC);
@@ -54,7 +56,7 @@ pub fn head(service: BlockServiceId) -> [u8; ENTRY_BYTES] {
 }
 
 impl Entry {
-    /// The bytes of this entry at `number` in the file, where the head is number 0.
+    /// Encodes this entry for position `number` in the file, where the header is number 0.
     pub fn encode(&self, number: u64) -> [u8; ENTRY_BYTES] {
         let (kind, segment, of_block): (u8, u32, Option<(BlockId, Location)>) = match *self {
             Entry::Put { block, place } => (1, place.segment, Some((block, place))),
@@ -76,7 +78,8 @@ impl Entry {
         bytes
     }
 
-    /// Decodes the entry with this `number`. `None` if the bytes are not a valid entry there.
+    /// Decodes the entry at position `number`. Returns `None` if the bytes are not a valid entry at that
+    /// position.
     pub fn decode(bytes: &[u8; ENTRY_BYTES], number: u64) -> Option<Entry> {
         let u32_at = |at: usize| u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]]);
         if u32_at(CRC_AT) != crc_of(bytes, number) {
@@ -97,8 +100,8 @@ impl Entry {
     }
 }
 
-/// Calls `entry` with the entries of a journal in order, and returns how it ends. `None` if it does not begin like a
-/// journal of this disk.
+/// Calls `entry` for each entry of a journal in order, and returns how the journal ends. Returns `None` if
+/// the header is not valid for this disk.
 pub fn read(bytes: &[u8], service: BlockServiceId, mut entry: impl FnMut(Entry)) -> Option<End> {
     let (all, rest) = bytes.as_chunks::<ENTRY_BYTES>();
     let (first, all) = all.split_first()?;
@@ -119,7 +122,7 @@ pub fn read(bytes: &[u8], service: BlockServiceId, mut entry: impl FnMut(Entry))
 }
 
 fn crc_of(bytes: &[u8; ENTRY_BYTES], number: u64) -> u32 {
-    // The CRC of zeros that begins with zero would be zero, so begin with a value that is never zero.
+    // Seed the CRC with a nonzero value, because the CRC of zeros with a seed of zero would be zero.
     let mut hasher = crc32fast::Hasher::new_with_initial(!(number as u32));
     hasher.update(&bytes[..CRC_AT]);
     hasher.finalize()
@@ -191,7 +194,7 @@ mod tests {
                 entry => assert_eq!((found.len(), end), (entry - 1, Some(End::Damaged))),
             }
         }
-        // An entry at another place is invalid.
+        // An entry that was copied to another position is invalid.
         let mut bytes = good.clone();
         bytes.copy_within(32..64, 64);
         assert_eq!(decoded(&bytes).1, Some(End::Damaged));

@@ -1,7 +1,8 @@
-//! How long a disk takes to write, so that the registry can compare it with others.
+//! Measures a disk's write latency, so that the registry can compare disks.
 //!
-//! Disks get different mixes of large and small blocks. So the time in which a disk was busy is divided by its work, in which a flush
-//! counts as much as one MiB: both take about as long, on flash and on hard disks. The median leaves out a drive's spinning up.
+//! Disks get different mixes of large and small blocks. The disk's busy time is therefore divided by its
+//! work, where a flush counts as one MiB: both take about equally long, on flash and on hard disks. Using the
+//! median excludes the time that a drive needs to spin up.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -12,15 +13,15 @@ const MIB: u64 = 1 << 20;
 
 #[derive(Debug, Default)]
 pub struct WriteLatency {
-    /// Since the last flush.
+    /// Busy time since the last flush.
     busy: Duration,
     bytes: u64,
-    /// In microseconds, one for each flush.
+    /// Recent latency samples in microseconds, one for each flush.
     samples: VecDeque<u32>,
 }
 
 impl WriteLatency {
-    /// Adds a time in which at least one write or flush was under way.
+    /// Adds a period during which at least one write or flush was in progress.
     pub fn was_busy(&mut self, time: Duration) {
         self.busy += time;
     }
@@ -36,7 +37,7 @@ impl WriteLatency {
         self.samples.truncate(SAMPLES_MAX);
     }
 
-    /// 0 until there have been a few flushes.
+    /// Returns the median latency in microseconds, or 0 until there have been `SAMPLES_MIN` flushes.
     pub fn micros(&self) -> u32 {
         let mut samples = Vec::from(self.samples.clone());
         samples.sort_unstable();

@@ -1,36 +1,38 @@
 //! Decides which of the copies of a cluster may change a bucket (BL-13).
 //!
-//! Copies have the same id and keys, give out the same block ids, and disagree on what is garbage. They differ in the *birthmarks* of their
-//! data directories. The object `owner` lists those of one registry, and follows it while its hosts are replaced one by one.
+//! Copies have the same id and keys, allocate the same block ids, and disagree on what is garbage. They
+//! differ in the *birthmarks* (fingerprints) of their data directories. The object `owner` lists the
+//! fingerprints of one registry, and is updated as the registry's hosts are replaced one by one.
 //!
-//! An image of a machine has the same birthmarks. So the object also has the latest *reign* of the registry, which an older image lacks.
+//! An image of a machine has the same fingerprints. So the object also records the registry's latest *reign*
+//! (leader epoch), which an older image lacks.
 
 use std::collections::BTreeSet;
 
 use eggs_proto::{pb, reigns, tiers};
 
 const HEADER: &str = "EggsFS owner 1";
-/// Birthmarks in the object. Those of the earliest hosts drop out.
+/// Maximum number of fingerprints in the object `owner`. The fingerprints of the earliest hosts are dropped.
 const MARKS_MAX: usize = 64;
-/// The object is never longer.
+/// Maximum size of the object `owner`.
 pub const OWNER_BYTES_MAX: u64 = 4096;
 
-/// What a cluster may do with a bucket.
+/// Whether a cluster may modify a bucket.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Ownership {
     Ours,
-    /// The same, once the object `owner` has this text.
+    /// The cluster may modify the bucket after writing this text to the object `owner`.
     Claim(String),
-    /// It may only read.
+    /// The cluster may only read the bucket.
     Foreign,
 }
 
-/// As many of [`tiers::birthmarks`] as the object holds.
+/// Returns as many of the fingerprints from [`tiers::birthmarks`] as fit in the object `owner`.
 pub fn birthmarks(map: &pb::ClusterMapReply) -> BTreeSet<u64> {
     tiers::birthmarks(map).iter().map(|mark| mark.birthmark).take(MARKS_MAX).collect()
 }
 
-/// Compares the object `owner`, if there is one, with the birthmarks and reigns of this cluster.
+/// Compares the object `owner`, if it exists, with the fingerprints and leader epochs of this cluster.
 pub fn decide(owner: Option<&str>, ours: &BTreeSet<u64>, reigns: &[pb::Reign]) -> Ownership {
     let mark = |line: &str| u64::from_str_radix(line.strip_prefix("registry ")?, 16).ok();
     let listed = owner.unwrap_or_default().lines().filter_map(mark).collect::<Vec<_>>();
@@ -51,18 +53,20 @@ pub fn decide(owner: Option<&str>, ours: &BTreeSet<u64>, reigns: &[pb::Reign]) -
     Ownership::Claim(format!("{HEADER}\n{}", lines.concat()))
 }
 
-/// The object `conflict`, after two clusters have written one block. It stops both, because an image of a disk has the birthmarks too.
+/// Returns the text of the object `conflict`, which is written after two clusters have written the same
+/// block. The object stops both clusters, because an image of a disk has the same fingerprints.
 pub fn disputed(block: u64) -> String {
     format!("EggsFS conflict 1\nblock {block:016x}\n")
 }
 
-/// The text of `owner` or `conflict` in a bucket that has the count `restores` in its identity.
+/// Appends the restore count from the bucket's identity to the text of the object `owner` or `conflict`.
 pub fn stamped(text: String, restores: u32) -> String {
     if restores == 0 { text } else { format!("{text}restores {restores}\n") }
 }
 
-/// Whether `owner` or `conflict` is of a cluster from which the bucket was taken over. It then counts as missing, so neither a killed
-/// takeover nor a late write of an old host keeps the restored cluster out.
+/// Returns whether the object `owner` or `conflict` was written by a cluster from which the bucket was taken
+/// over. An outdated object counts as missing, so neither an interrupted takeover nor a late write by an old
+/// host locks out the restored cluster.
 pub fn is_outdated(text: &str, restores: u32) -> bool {
     let stamp = text.lines().find_map(|line| line.strip_prefix("restores ")?.parse().ok());
     stamp.unwrap_or(0) < restores

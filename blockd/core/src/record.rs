@@ -1,11 +1,13 @@
-//! How a block lies in a segment: a *record* of header, page checksums and bytes.
+//! The layout of a block in a segment: a *record* that consists of a header, page checksums and the block's
+//! bytes.
 //!
-//! A segment consists only of records, one after the other. Each begins at a multiple of 64 bytes. A header is written
-//! when the record gets its place, before its bytes and before the header of any later record. So the sync that makes a
-//! record durable also makes all earlier headers durable, and a walk from header to header finds everything that was
-//! ever acknowledged ([`crate::recovery::walk`]). No mark says that a record is complete. Its CRC shows it, which is
-//! known from the certificate before the first byte arrives. When a record is no longer needed, its header is
-//! overwritten by one that says so. The 64 bytes lie in one sector, so a crash leaves either the old header or the new
+//! A segment consists only of consecutive records, each of which begins at a multiple of 64 bytes. A header
+//! is written when the record's space is reserved, before its bytes and before the header of any later
+//! record. So the sync that makes a record durable also makes all earlier headers durable, and a walk from
+//! header to header finds every block that was ever acknowledged ([`crate::recovery::walk`]). There is no
+//! completion marker. A record is complete if it matches its CRC, which is known from the certificate before
+//! the first byte arrives. When a record is no longer needed, its header is overwritten with a header that
+//! marks it as erased. The 64 bytes lie in one sector, so a crash leaves either the old header or the new
 //! one. All integers are little-endian.
 //!
 //! ```text
@@ -27,28 +29,30 @@
 //!               up to a multiple of 64 bytes
 //! ```
 //!
-//! The keyed hash distinguishes a header from bytes of a block that look like one: a writer knows its cluster and
-//! service, but not the key. The hash includes the place, so a segment under another name, or bytes at another place,
-//! are invalid.
+//! The keyed hash distinguishes a header from block contents that look like one: a writer knows its cluster
+//! and service, but not the key. The hash includes the location, so a renamed segment, or a header that was
+//! copied to another offset, is invalid.
 
 use eggs_proto::limits::BLOCK_BYTES_MAX;
 use eggs_proto::{BlockId, BlockServiceId, ClusterId, mac};
 
 use crate::identity::{DISK_FORMAT, Identity};
 
-/// Bytes of a record's header.
+/// Size of a record's header.
 pub const RECORD_HEADER_BYTES: usize = 64;
-/// Records begin at multiples of this, so a header lies within a sector, and a block of one KiB takes 128 bytes instead
-/// of a page.
+/// Alignment of records. It keeps a header within one sector, and gives a block of one KiB an overhead of 128
+/// bytes instead of a page.
 pub const RECORD_ALIGN: u32 = 64;
-/// The bytes under one checksum. A cell has at least 4 KiB, so even the smallest read reads no byte that it does not
-/// return. The checksums take a thousandth of the data.
+/// Number of bytes that one checksum covers. A cell has at least 4 KiB, so even the smallest read fetches no
+/// byte that it does not return. The checksums take a thousandth of the data.
 pub const PAGE_BYTES: u32 = 4096;
-/// From this size on, the bytes of a block begin on a page of the file, since cells are read page by page and holes
-/// consist of whole pages. This costs at most a sixteenth. For smaller blocks it would cost more than it gives.
+/// Minimum size of a block whose bytes are aligned to a page of the file. Alignment helps because cells are
+/// read page by page and holes consist of whole pages. It wastes at most a sixteenth. For smaller blocks it
+/// would cost more than it gains.
 pub const ALIGNED_BYTES_MIN: u32 = 64 << 10;
-/// The longest segment. Offsets fit 32 bits, the largest block fits many times, a disk of 20 TB has 20,000 segments,
-/// which are listed in a moment, and compacting one takes seconds (docs/internals/adr/0019).
+/// Maximum size of a segment. At this size offsets fit in 32 bits, the largest block fits many times, a 20 TB
+/// disk has 20,000 segments, which can be listed quickly, and compacting a segment takes seconds
+/// (docs/internals/adr/0019).
 pub const SEGMENT_BYTES_MAX: u32 = 1 << 30;
 
 const MAGIC: [u8; 8] = *b"EGGSBLOC";
@@ -56,13 +60,13 @@ const MAC_AT: usize = 56;
 
 const _: () = assert!(BLOCK_BYTES_MAX + BLOCK_BYTES_MAX / 1024 + 2 * PAGE_BYTES < SEGMENT_BYTES_MAX);
 
-/// What a record is.
+/// The type of a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     Block,
-    /// The block is erased, and only this header is left of it.
+    /// The block was erased, and only its header remains.
     Erased,
-    /// The segment is complete: every record before is whole or erased, and durable.
+    /// The segment is complete: every earlier record is durable, and either intact or erased.
     Seal,
 }
 
@@ -71,23 +75,23 @@ pub enum Kind {
 pub struct Record {
     pub kind: Kind,
     pub block: BlockId,
-    /// 1 to [`BLOCK_BYTES_MAX`]; 0 for a seal.
+    /// The block's size, from 1 to [`BLOCK_BYTES_MAX`], or 0 for a seal.
     pub size: u32,
     /// CRC-32 of the block's bytes.
     pub crc: u32,
 }
 
-/// Why bytes are not a header.
+/// The reason why a header cannot be decoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum RecordError {
-    /// The bytes are no header, or a damaged one, or one from another place.
+    /// The bytes are not a header, are damaged, or belong at another location.
     #[error("its header is damaged")]
     Damaged,
     #[error("its header's format version {0} is newer than this program's")]
     Newer(u16),
 }
 
-/// What all headers of one disk have in common, and the key for their hashes.
+/// The fields that all headers of one disk share, and the key for their hashes.
 #[derive(Clone, Copy)]
 pub struct Seal<'a> {
     pub key: &'a mac::Key,
@@ -96,7 +100,7 @@ pub struct Seal<'a> {
 }
 
 impl std::fmt::Debug for Seal<'_> {
-    /// Without the key.
+    /// Omits the key.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Seal").field("service", &self.service).finish_non_exhaustive()
     }
@@ -117,12 +121,12 @@ impl Record {
         Record { kind: Kind::Seal, block: BlockId(0), size: 0, crc: 0 }
     }
 
-    /// The same record, erased.
+    /// Returns this record, marked as erased.
     pub fn erased(self) -> Record {
         Record { kind: Kind::Erased, ..self }
     }
 
-    /// The header of this record at `offset` of a segment.
+    /// Encodes the header of this record for `offset` in a segment.
     pub fn encode(&self, seal: Seal<'_>, segment: u32, offset: u64) -> [u8; RECORD_HEADER_BYTES] {
         let mut bytes = [0; RECORD_HEADER_BYTES];
         bytes[..8].copy_from_slice(&MAGIC);
@@ -143,6 +147,8 @@ impl Record {
         bytes
     }
 
+    /// Decodes and authenticates the header at `offset` in a segment.
+    ///
     /// # Errors
     /// `Newer` or `Damaged`.
     pub fn decode(
@@ -174,19 +180,20 @@ impl Record {
         if ours && sizes.contains(&record.size) { Ok(record) } else { Err(RecordError::Damaged) }
     }
 
-    /// The places of its parts if it begins at `offset`.
+    /// Returns the offsets of the record's parts if the record begins at `offset`.
     pub fn extent(&self, offset: u32) -> Extent {
         Extent::new(offset, self.size)
     }
 }
 
-/// Whether these bytes may begin a header: a quick check before the hash is computed.
+/// Returns whether the bytes could be the start of a header. This is a quick check before the hash is
+/// computed.
 pub fn looks_like_a_header(bytes: &[u8]) -> bool {
     bytes.starts_with(&MAGIC)
 }
 
 fn mac_of(bytes: &[u8; RECORD_HEADER_BYTES], key: &mac::Key, segment: u32, offset: u64) -> [u8; 8] {
-    // It is not 25 bytes long, so it never equals the message of a certificate.
+    // The message is not 25 bytes long, so it never equals the message of a certificate.
     let mut message = [0; MAC_AT + 12];
     message[..MAC_AT].copy_from_slice(&bytes[..MAC_AT]);
     message[MAC_AT..MAC_AT + 4].copy_from_slice(&segment.to_le_bytes());
@@ -196,18 +203,19 @@ fn mac_of(bytes: &[u8; RECORD_HEADER_BYTES], key: &mac::Key, segment: u32, offse
     mac
 }
 
-/// The places of a record's parts in its segment.
+/// The offsets of a record's parts in its segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Extent {
     pub offset: u32,
-    /// The block's first byte.
+    /// Offset of the block's first byte.
     pub data_at: u32,
-    /// Where the next record may begin.
+    /// Offset at which the next record may begin.
     pub end: u32,
 }
 
 impl Extent {
-    /// For a block of `size` bytes. The sums saturate, but real places are always inside a segment.
+    /// Computes the extent of a block of `size` bytes. The additions saturate, but real locations are always
+    /// inside a segment.
     pub fn new(offset: u32, size: u32) -> Extent {
         if size == 0 {
             let end = offset.saturating_add(RECORD_ALIGN);
@@ -222,12 +230,13 @@ impl Extent {
         self.offset.saturating_add(RECORD_HEADER_BYTES as u32)
     }
 
-    /// The bytes that it takes in the segment.
+    /// Returns the number of bytes that the record takes in the segment.
     pub fn bytes(self) -> u64 {
         u64::from(self.end - self.offset)
     }
 
-    /// The part that can be freed when the record is erased: whole pages of the file after the header.
+    /// Returns the range that can be freed when the record is erased: the whole pages of the file after the
+    /// header.
     pub fn hole(self) -> Option<(u32, u32)> {
         let start = round_up(self.sums_at(), PAGE_BYTES);
         let end = self.end / PAGE_BYTES * PAGE_BYTES;
@@ -235,19 +244,19 @@ impl Extent {
     }
 }
 
-/// The most bytes a block of `size` bytes can take in a segment.
+/// Returns the maximum number of bytes that a block of `size` bytes can take in a segment.
 pub fn record_bytes_max(size: u32) -> u64 {
     let padding = if size < ALIGNED_BYTES_MIN { RECORD_ALIGN } else { PAGE_BYTES + RECORD_ALIGN };
     RECORD_HEADER_BYTES as u64 + 4 * u64::from(pages(size)) + u64::from(size) + u64::from(padding)
 }
 
-/// How many checksums a block of `size` bytes has.
+/// Returns the number of pages, and thus checksums, in a block of `size` bytes.
 pub fn pages(size: u32) -> u32 {
     size.div_ceil(PAGE_BYTES)
 }
 
-/// The checksum of a page of a block: a CRC-32 that begins with a value from the block and the page instead of zero. So
-/// it also detects the bytes of another block or page.
+/// Returns the checksum of a page of a block: a CRC-32 that is seeded from the block id and the page number
+/// instead of zero. The seed lets the checksum also detect data from another block or page.
 pub fn page_crc(block: BlockId, page: u32, bytes: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new_with_initial(page_seed(block, page));
     hasher.update(bytes);
@@ -258,20 +267,21 @@ fn page_seed(block: BlockId, page: u32) -> u32 {
     !((block.0 >> 32) as u32 ^ (block.0 as u32).rotate_left(16) ^ page.wrapping_mul(0x9e37_79b9))
 }
 
-/// Continues an ordinary CRC-32 over whole pages from `first` on, by their stored checksums alone.
+/// Extends an ordinary CRC-32 over whole pages, starting at page `first`, using only their stored checksums.
 pub fn crc_of_pages(crc: u32, block: BlockId, first: u32, sums: &[u8]) -> u32 {
     (first..).zip(sums.as_chunks::<4>().0).fold(crc, |crc, (page, stored)| {
-        // A CRC is linear in the value that it begins with, so the page's seed cancels out.
+        // A CRC is linear in its initial value, so the page's seed cancels out.
         let shifted = (crc ^ page_seed(block, page)).to_le_bytes().into_iter().zip(&PAGE_SHIFT);
         shifted.fold(u32::from_le_bytes(*stored), |sum, (byte, table)| sum ^ table[usize::from(byte)])
     })
 }
 
-/// What each byte of a CRC becomes when a page is appended. To compute that for each page would take as long as to hash the page.
+/// Lookup tables that give each byte's contribution to a CRC after a page is appended. Computing this for
+/// each page would take as long as hashing the page.
 static PAGE_SHIFT: [[u32; 256]; 4] = {
     const POLYNOMIAL: u32 = 0xedb8_8320;
     let mut tables = [[0; 256]; 4];
-    // The highest bit is x^0. Each lower one is the same, shifted once more.
+    // The highest bit represents x^0. Each lower bit's value is the previous value shifted once more.
     let mut shifted = 1_u32 << 31;
     let mut step = 0;
     let mut of_bits = [0; 32];
@@ -327,14 +337,15 @@ impl PageSums {
         self.page.extend_from_slice(whole.remainder());
     }
 
-    /// The ordinary CRC-32 of all bytes so far. Only those of an unfinished page are hashed for it.
+    /// Returns the ordinary CRC-32 of all bytes so far. Only the bytes of an unfinished page need to be
+    /// hashed.
     pub fn crc(&self) -> u32 {
         let mut hasher = crc32fast::Hasher::new_with_initial(crc_of_pages(0, self.block, 0, &self.sums));
         hasher.update(&self.page);
         hasher.finalize()
     }
 
-    /// The checksums in their stored form.
+    /// Returns the checksums in their stored form.
     pub fn finish(mut self) -> Vec<u8> {
         if !self.page.is_empty() {
             let page = std::mem::take(&mut self.page);
@@ -349,7 +360,7 @@ impl PageSums {
     }
 }
 
-/// The pages that hold a range of a block: first page, and one past the last.
+/// Returns the pages that contain a range of a block: the first page, and one past the last.
 pub fn pages_of(offset: u32, length: u32) -> (u32, u32) {
     if length == 0 {
         return (0, 0);
@@ -357,7 +368,7 @@ pub fn pages_of(offset: u32, length: u32) -> (u32, u32) {
     (offset / PAGE_BYTES, (offset + (length - 1)) / PAGE_BYTES + 1)
 }
 
-/// Whether `bytes`, which begin with page `first` of the block, have the checksums `sums` as stored.
+/// Returns whether `bytes`, which begin at page `first` of the block, match the stored checksums `sums`.
 pub fn pages_match(block: BlockId, first: u32, bytes: &[u8], sums: &[u8]) -> bool {
     let stored = sums.as_chunks::<4>().0;
     let pages = bytes.chunks(PAGE_BYTES as usize);
@@ -438,7 +449,7 @@ mod tests {
         assert_eq!(Extent::new(4096 - 64, 8192).hole(), Some((4096, 12_288)));
     }
 
-    /// A journal may name any place.
+    /// A journal may contain any offset, including offsets beyond the largest segment.
     #[test]
     fn a_place_beyond_every_segment_has_no_hole() {
         for offset in [u32::MAX - 64, u32::MAX - 63, u32::MAX] {

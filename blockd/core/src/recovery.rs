@@ -1,12 +1,13 @@
-//! Finds out what a disk holds when it is opened: from its journal, and from the segments that the journal does not
-//! call sealed. Without a good journal, all segments are read.
+//! Recovers the contents of a disk when it is opened, from its journal and from the segments that the journal
+//! does not record as sealed. Without an intact journal, all segments are scanned.
 //!
-//! The entries of the journal are believed, because a block was recorded only after it was durable, and an erasure
-//! before it was proved. A record that the journal does not know lies in a segment that was being written. It is a
-//! block if it is complete (its bytes have its CRC, and its pages their checksums), whether it was acknowledged or not.
-//! Otherwise it is erased for good. Of two complete copies the known one stays, since it was proved. What cannot be
-//! read now stays as it is. Without a journal the headers are believed: in a sealed segment all records are complete,
-//! and in others each one is verified.
+//! Journal entries are trusted, because a block is recorded only after it is durable, and an erasure is
+//! recorded before it is acknowledged. A record that is missing from the journal lies in a segment that was
+//! being written. If the record is complete (its bytes match its CRC, and its pages match their checksums),
+//! it becomes a block, whether or not it was acknowledged. Otherwise it is erased permanently. If there are
+//! two complete copies, the one in the journal is kept, because it was acknowledged. Records that cannot be
+//! read now are left unchanged. Without a journal the headers are trusted: in a sealed segment all records
+//! are complete, and in other segments each record is verified.
 
 use std::collections::BTreeSet;
 
@@ -19,19 +20,19 @@ use crate::record::{
     pages_match, pages_of,
 };
 
-/// How much is read at once of a block that is verified: whole pages.
+/// Number of bytes that are read at a time while a block is verified. This is a multiple of the page size.
 pub const VERIFY_BYTES: u32 = 256 << 10;
 
-/// What the journal says.
+/// The state of a disk, as recovered from its journal and segments.
 #[derive(Debug, Clone, Default)]
 pub struct Recovery {
     pub index: Index,
     sealed: BTreeSet<u32>,
-    /// Places in unsealed segments where a block lay that was erased or moved.
+    /// Locations in unsealed segments that held a block that has since been erased or moved.
     dead: BTreeSet<(u32, u32)>,
     /// The highest segment number that was ever used.
     highest: u32,
-    /// The segments contain something that the journal does not know.
+    /// Whether the segments contain changes that the journal does not record.
     pub changed: bool,
 }
 
@@ -85,7 +86,7 @@ impl Recovery {
         self.index.drop_segment(segment)
     }
 
-    /// Drops blocks in segments that do not exist any more. Returns how many there were.
+    /// Drops the blocks whose segments are not in `segments`, and returns how many were dropped.
     pub fn found(&mut self, segments: &BTreeSet<u32>) -> usize {
         let gone: Vec<u32> =
             self.index.segments().map(|(number, _)| number).filter(|n| !segments.contains(n)).collect();
@@ -94,7 +95,8 @@ impl Recovery {
         gone.into_iter().map(|segment| self.forget(segment)).sum()
     }
 
-    /// The end of a segment's records, including those with a damaged header that only the journal knows.
+    /// Returns the offset at which a segment's records end, including records with a damaged header that are
+    /// known only from the journal.
     pub fn end(&self, segment: u32, walk: &Walk) -> u32 {
         let known = self.index.blocks().filter(|(_, place)| place.segment == segment);
         known.map(|(_, place)| place.extent().end).fold(walk.end, u32::max)
@@ -104,14 +106,16 @@ impl Recovery {
         self.sealed.contains(&segment)
     }
 
-    /// A segment number that was never used.
+    /// Returns a segment number that was never used.
     pub fn next_segment(&self) -> u32 {
         self.highest.saturating_add(1)
     }
 
-    /// Adds the results of a walk over a segment. `is_whole` reads a record, in this segment or another one, and
-    /// returns whether its header is that of the block and all of its bytes and checksums are right; `None` if it
-    /// cannot be read now. Such a record stays as it is, and so does its segment. The returned records must be erased.
+    /// Adds the results of a walk over a segment, and returns the records that must be erased.
+    ///
+    /// `is_whole` reads a record, in this segment or another one, and returns whether its header matches the
+    /// block and all its bytes and checksums are correct. It returns `None` if the record cannot be read now,
+    /// in which case the record and its segment are left unchanged.
     pub fn adopt(
         &mut self,
         segment: u32,
@@ -136,8 +140,8 @@ impl Recovery {
                     to_erase.push(ToErase { block, place });
                 }
                 Kind::Block => {
-                    // There are two copies: the block was being copied or replaced when the disk stopped. A good one
-                    // stays.
+                    // There may be two copies, if the block was being moved or replaced when the disk
+                    // stopped. Keep an intact one.
                     let right = match known.map(|before| is_whole(block, before)) {
                         None if walk.sealed => Some(true),
                         None | Some(Some(false)) => is_whole(block, place),
@@ -155,7 +159,7 @@ impl Recovery {
                 }
             }
         }
-        // If it were recorded as sealed, it would not be read again.
+        // Do not record a segment with unreadable records as sealed, because it would never be scanned again.
         if walk.sealed && !doubtful {
             self.changed = true;
             self.sealed.insert(segment);
@@ -171,19 +175,20 @@ impl Recovery {
 pub struct Walk {
     /// The offset and header of every record, without the seal.
     pub records: Vec<(u32, Record)>,
-    /// It ends with a seal.
+    /// Whether the segment ends with a seal.
     pub sealed: bool,
-    /// The end of the last record.
+    /// The offset at which the last record ends.
     pub end: u32,
-    /// How often a header was missing where one should have been.
+    /// Number of times that no valid header was found where one was expected.
     pub gaps: u32,
 }
 
-/// Whether this block has a record there that is not erased, with the right checksums for its pages (without which it
-/// could not be read) and the right CRC. `read` fills the bytes from an offset of the segment.
+/// Returns whether the record at `place` is an intact copy of the block: it is not erased, and has the right
+/// CRC and the right page checksums (without which it could not be read). `read` fills a buffer from an
+/// offset of the segment.
 ///
 /// # Errors
-/// Those of `read`.
+/// The errors of `read`.
 pub fn is_whole<E>(
     seal: Seal<'_>,
     block: BlockId,
@@ -217,9 +222,9 @@ pub fn is_whole<E>(
     Ok(hasher.finalize() == place.crc)
 }
 
-/// Goes through a segment of `length` bytes from header to header. Where a header is torn, damaged or unreadable, it
-/// tries every multiple of 64 bytes until it finds one. `read` fills the bytes from an offset, and returns false if it
-/// cannot.
+/// Walks through a segment of `length` bytes from header to header. Where a header is torn, damaged or
+/// unreadable, tries every multiple of 64 bytes until it finds a valid one. `read` fills a buffer from an
+/// offset, and returns false on failure.
 pub fn walk(seal: Seal<'_>, segment: u32, length: u32, mut read: impl FnMut(u32, &mut [u8]) -> bool) -> Walk {
     let mut walk = Walk::default();
     let mut at = 0u32;
@@ -250,7 +255,7 @@ pub fn walk(seal: Seal<'_>, segment: u32, length: u32, mut read: impl FnMut(u32,
     walk
 }
 
-/// The first header after `at`.
+/// Returns the first valid header after `at`.
 fn next_header(
     seal: Seal<'_>,
     segment: u32,
@@ -261,7 +266,7 @@ fn next_header(
     let mut page = [0; PAGE_BYTES as usize];
     let mut from = at + RECORD_ALIGN;
     while from + RECORD_ALIGN <= length {
-        // Reads to the end of the page, so that an unreadable page costs only itself.
+        // Read only to the end of the page, so that an unreadable page does not hide the next.
         let until = (from / PAGE_BYTES + 1).saturating_mul(PAGE_BYTES).min(length);
         let bytes = page.get_mut(..(until - from) as usize)?;
         if read(from, bytes) {
@@ -365,7 +370,7 @@ mod tests {
         assert_eq!(walk.end as usize, written.bytes.len());
         assert_eq!(recovery.adopt(3, &walk, |_, place| Some(written.is_whole(place))), vec![]);
         assert_eq!(blocks(&recovery), [0, 2, 3, 4]);
-        // Sealed: nothing needs to be read.
+        // The records of a sealed segment need no verification.
         written.seal(3);
         let mut recovery = Recovery::default();
         let walk = written.walk(3);
@@ -373,7 +378,7 @@ mod tests {
         recovery.adopt(3, &walk, |_, _| panic!("read"));
         assert_eq!(blocks(&recovery), [0, 2, 3, 4]);
         assert!(recovery.is_sealed(3));
-        // Under another number the segment is invalid.
+        // The headers are invalid under another segment number.
         assert_eq!(written.walk(4), Walk::default());
     }
 
@@ -382,7 +387,7 @@ mod tests {
         for torn in 0..5 {
             let mut written = segment();
             let (block, place) = written.places[torn];
-            // Neither header nor bytes came to the disk.
+            // Neither the header nor the bytes reached the disk.
             let extent = place.extent();
             written.bytes[extent.offset as usize..extent.end as usize].fill(0);
             let walk = written.walk(3);
@@ -409,8 +414,8 @@ mod tests {
         recovery.apply(Entry::Put { block: first.0, place: first.1 });
         recovery.apply(Entry::Put { block: second.0, place: second.1 });
         recovery.apply(Entry::Erased { block: second.0, place: second.1 });
-        // Known blocks are not read. The erased one does not return, although its header does not say that it is
-        // erased.
+        // Blocks in the journal are not read. The erased block does not reappear, although its header is not
+        // marked as erased.
         let known = |block: BlockId| block == first.0 || block == second.0;
         let erase = recovery.adopt(3, &written.walk(3), |block, place| {
             assert!(!known(block));
@@ -446,7 +451,7 @@ mod tests {
         let original = segment().places[1].1;
         let newcomer = copy.places[0].1;
         let cases = [
-            // What is known about the original and the copy, and which one stays.
+            // Each case lists whether the original is intact, whether the copy is intact, and which is kept.
             (Some(true), Some(true), Some(original)),
             (Some(true), Some(false), Some(original)),
             (Some(true), None, Some(original)),
@@ -490,7 +495,8 @@ mod tests {
 
     #[test]
     fn bytes_that_look_like_a_header_are_none() {
-        // A block contains the header that would be valid at its place, except for the key.
+        // The block's contents include a header that would be valid at its offset, except that it uses the
+        // wrong key.
         let mut written = Written::default();
         let forged = Record::block(BlockId(66), 1, 0).encode(Seal { key: &[8; 32], ..SEAL }, 3, 192);
         let mut contents = vec![0; 192 - 68];
@@ -520,7 +526,7 @@ mod tests {
             let from = at.index(written.bytes.len());
             let until = (from + length).min(written.bytes.len());
             written.bytes[from..until].fill(with);
-            // Sectors of 4 KiB cannot be read.
+            // Unreadable areas consist of whole 4 KiB sectors.
             let bad = if unreadable { from / 4096 * 4096..until.next_multiple_of(4096) } else { 0..0 };
             let walk = walk(SEAL, 3, written.bytes.len() as u32, |at, into| {
                 let at = at as usize;

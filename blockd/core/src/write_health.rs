@@ -1,24 +1,26 @@
-//! Whether a disk takes writes: a failed write marks it, and a successful probe clears the mark (BL-16).
+//! Tracks whether a disk accepts writes: a failed write marks the disk, and a successful probe clears the
+//! mark (BL-16).
 
 use std::time::Duration;
 
 use eggs_proto::Time;
 
-/// The pause before the first probe. It doubles while writes fail again, so that a drive which passes only the probes stays marked.
+/// The pause before the first probe. It doubles whenever writes fail again, so that a drive that passes only
+/// the probes stays marked.
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 const PAUSE_MAX: Duration = Duration::from_secs(300);
-/// A probe that fails is repeated after this time.
+/// The pause before a failed probe is repeated.
 const PROBE_AGAIN: Duration = Duration::from_secs(2);
 
-/// All times are of a clock that is never set.
+/// The write failures and the probe schedule of one disk. All times come from a monotonic clock.
 #[derive(Debug, Default)]
 pub struct WriteHealth {
-    /// The error that has marked the disk, and when the next probe is due.
+    /// The error that marked the disk, and the time at which the next probe is due.
     mark: Option<(String, Time)>,
-    /// The last pause, and when a probe has ended it.
+    /// The previous pause, and the time at which a successful probe ended it.
     last: Option<(Duration, Time)>,
     pause: Duration,
-    /// The failed writes since the disk was marked.
+    /// Number of failed writes since the disk was marked.
     open: u64,
     overcome: u64,
 }
@@ -34,7 +36,7 @@ impl WriteHealth {
         self.mark = Some((error.to_owned(), now.saturating_add(self.pause)));
     }
 
-    /// Why the disk takes no writes.
+    /// Returns the error that marked the disk, if it is marked.
     pub fn error(&self) -> Option<&str> {
         self.mark.as_ref().map(|(error, _)| error.as_str())
     }
@@ -55,7 +57,7 @@ impl WriteHealth {
         self.overcome += std::mem::take(&mut self.open);
     }
 
-    /// The number of failed writes after which a probe has succeeded.
+    /// Returns the number of failed writes that were followed by a successful probe.
     pub fn overcome(&self) -> u64 {
         self.overcome
     }

@@ -1,17 +1,18 @@
 //! How the bytes of a block or a backup lie in their object: as they are, or encrypted (BL-14).
 //!
-//! An encrypted object is a sequence of chunks, each for [`CHUNK_BYTES`] of contents, or for the rest. So a range needs one request,
-//! and neither side holds more than a chunk. Empty contents have one chunk.
+//! An encrypted object is a sequence of chunks, each for [`CHUNK_BYTES`] of contents, or for the rest. So a
+//! range needs one request, and neither side holds more than a chunk. Empty contents have one chunk.
 //!
 //! ```text
 //! nonce (12, random)   contents, by AES-256-GCM   tag (16)
 //! associated data:     u64 number of the chunk, little-endian   u8 1 if it is the last one
 //! ```
 //!
-//! Each object has its own key, which follows from the bucket's key, its block service and the object's path. So no chunk is valid in
-//! another object or at another position, and no object can be cut short.
+//! Each object has its own key, which follows from the bucket's key, its block service and the object's path.
+//! So no chunk is valid in another object or at another position, and no object can be cut short.
 //!
-//! The id of an encrypted prefix says that it is encrypted. The registry has that id, so no writer of the bucket can make it plain.
+//! The id of an encrypted prefix says that it is encrypted. The registry has that id, so no writer of the
+//! bucket can make it plain.
 
 use std::fmt;
 use std::ops::Range;
@@ -129,7 +130,8 @@ impl Coding {
         Encoder(self.chunks(path, size, &(0..size)))
     }
 
-    /// For the [`Coding::stored_range`] of an object of `stored` bytes. `None`: its contents cannot have the range.
+    /// For the [`Coding::stored_range`] of an object of `stored` bytes. `None`: its contents cannot have the
+    /// range.
     pub fn decoder(&self, path: &str, stored: u64, range: Range<u64>) -> Option<Decoder> {
         let size = self.contents_size(stored).filter(|&size| range.end <= size)?;
         Some(Decoder { chunks: self.chunks(path, size, &range), range })
@@ -166,7 +168,8 @@ struct Chunks {
 }
 
 impl Chunks {
-    /// Takes from `piece` what the next chunk lacks. Returns the chunk with its number once it has its contents and `overhead` more bytes.
+    /// Takes from `piece` what the next chunk lacks. Returns the chunk with its number once it has its
+    /// contents and `overhead` more bytes.
     fn fill(&mut self, piece: &mut Bytes, overhead: u64) -> Option<(u64, Vec<u8>)> {
         let number = self.numbers.clone().next()?;
         let contents = CHUNK_BYTES.min(self.size - number * CHUNK_BYTES);

@@ -1,4 +1,5 @@
-//! Reads and writes the object `identity` ([`eggs_blockd_core::bucket_identity`]), for a daemon and for a restore.
+//! Reads and writes the object `identity` ([`eggs_blockd_core::bucket_identity`]), for a daemon and for a
+//! restore.
 
 use std::time::Duration;
 
@@ -59,7 +60,8 @@ pub(crate) async fn write(objects: &eggs_cloud::Bucket, identity: &BucketIdentit
     objects.within(LOOK_MAX).put(IDENTITY, vec![identity.encode().into()], &Metadata::new()).await
 }
 
-/// Makes an unused prefix a block service, which is encrypted if there is a key. Returns the identity of the host that was first.
+/// Makes an unused prefix a block service, which is encrypted if there is a key. Returns the identity of the
+/// host that was first.
 pub(super) async fn create(
     objects: &eggs_cloud::Bucket,
     cluster: ClusterId,

@@ -1,4 +1,5 @@
-//! The key of encrypted buckets. It comes from the environment, like the cloud's credentials, and no message quotes it.
+//! The key of encrypted buckets. It comes from the environment, like the cloud's credentials, and no message
+//! quotes it.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -33,7 +34,8 @@ impl BucketKey {
     }
 
     fn find(environment: &dyn Fn(&str) -> Option<OsString>) -> Result<Option<BucketKey>, String> {
-        // An empty key is refused, because a script that has failed to fetch it must not begin a plain bucket.
+        // An empty key is refused, because a script that has failed to fetch it must not begin a plain
+        // bucket.
         let (source, text) = match (environment(KEY), environment(KEY_FILE)) {
             (None, None) => return Ok(None),
             (Some(_), Some(_)) => return Err(format!("set only one of {KEY} and {KEY_FILE}")),

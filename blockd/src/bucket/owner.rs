@@ -1,4 +1,5 @@
-//! Reads and writes the objects `owner` and `conflict`, which keep copies of the cluster from changing the bucket (BL-13).
+//! Reads and writes the objects `owner` and `conflict`, which keep copies of the cluster from changing the
+//! bucket (BL-13).
 
 use std::time::Instant;
 
@@ -15,11 +16,13 @@ use super::{Answer, Bucket, path};
 use crate::disk::Refusal;
 
 const OWNER: &str = "owner";
-/// An object of its own, because a host may replace `owner` at any time, by what it has read before.
+/// Name of the object that records a conflict. It is separate from `owner`, because a host may overwrite
+/// `owner` at any time, based on a stale read.
 const CONFLICT: &str = "conflict";
 const FOREIGN: &str = "another copy of this cluster has used the bucket: see `eggsctl doctor`";
 
-/// Those of the two objects that are left from before the takeover with this count of restores.
+/// Returns the names of the `conflict` and `owner` objects that predate the takeover with the given restore
+/// count.
 pub(crate) async fn outdated(
     objects: &eggs_cloud::Bucket,
     restores: u32,
@@ -33,7 +36,8 @@ pub(crate) async fn outdated(
 }
 
 impl Bucket {
-    /// Keeps the known birthmarks if the map has none, as that of a new leader.
+    /// Stores the cluster fingerprints and leader epochs from `map`. Keeps the known ones if the map has no
+    /// fingerprints, as is the case with a new leader's map.
     pub(super) fn learn_birthmarks(&self, map: &pb::ClusterMapReply) {
         let marks = birthmarks(map);
         if !marks.is_empty() {
@@ -51,7 +55,7 @@ impl Bucket {
         }
     }
 
-    /// Refuses a change, unless this cluster owned the bucket at the last look.
+    /// Rejects a change unless this cluster owned the bucket at the last ownership check.
     pub(super) fn check_owner(&self) -> Answer<()> {
         match &self.state.lock().foreign {
             Some(why) => Err(self.refusal(BlockError::ReadOnly, why)),
@@ -59,13 +63,13 @@ impl Bucket {
         }
     }
 
-    /// Refuses a change, unless this cluster owns the bucket now.
+    /// Checks the ownership again, and rejects a change unless this cluster owns the bucket now.
     pub(super) async fn confirm_owner(&self) -> Answer<()> {
         self.look_at_owner().await.map_err(|why| self.refusal(BlockError::Busy, why))?;
         self.check_owner()
     }
 
-    /// Finds out who owns the bucket now. Callers that wait together share one look.
+    /// Determines the current owner of the bucket. Callers that wait at the same time share one check.
     pub(super) async fn look_at_owner(&self) -> Result<(), Unusable> {
         let asked_at = Instant::now();
         let mut last = self.owner_look.lock().await;
@@ -85,7 +89,7 @@ impl Bucket {
                 is_foreign.then(|| FOREIGN.to_owned())
             }
             Standing::TakenOver(why) => Some(why),
-            // That is no news for the log.
+            // Store the reason now, so that `note_foreign` sees no change and does not log an error.
             Standing::Borrowed => {
                 Some(self.state.lock().foreign.insert(eggs_proto::backups::READ_ONLY.to_owned()).clone())
             }
@@ -94,7 +98,7 @@ impl Bucket {
         Ok(())
     }
 
-    /// Finds out which copy of this cluster owns the bucket, and claims it if none does.
+    /// Determines which copy of this cluster owns the bucket, and claims the bucket if no copy owns it.
     async fn settle_copies(&self, restores: u32) -> eggs_cloud::Result<Ownership> {
         let objects = self.objects.within(LOOK_MAX);
         let metadata = Metadata::new();
@@ -119,11 +123,11 @@ impl Bucket {
                 Some(_) => objects.put(OWNER, contents(text), &metadata).await,
                 None => objects.put_new(OWNER, contents(text), &metadata).await,
             };
-            // Another host may have been faster.
+            // Another host may have created the object first.
             claimed.or_else(|error| if error.kind() == ErrorKind::Exists { Ok(()) } else { Err(error) })?;
             owner = read(OWNER).await?;
         }
-        // Another host of this cluster may have claimed it by a newer map.
+        // Another host of this cluster may have claimed the bucket using a newer cluster map.
         if self.check_owner().is_ok() && ownership(&owner) == Ownership::Foreign {
             self.refresh_birthmarks().await;
         }
@@ -139,10 +143,12 @@ impl Bucket {
         }
     }
 
-    /// A write has met other bytes. Its block becomes garbage now, so no host may erase until people have decided whose object that is.
+    /// Records a conflict after a write found that the block already exists with different contents. The
+    /// block now becomes garbage, so no host may erase anything until an administrator has decided which
+    /// cluster owns the object.
     pub(super) async fn dispute(&self, block: u64) -> Refusal {
         self.state.lock().conflict = Some(block);
-        // If this fails, the next look tries again.
+        // If recording the conflict fails, the next ownership check retries.
         let unrecorded = self.look_at_owner().await.err().map(|why| why.to_string());
         let object = path(block);
         tracing::error!(bucket = %self.objects.address(), object, unrecorded, "a new block exists already, with other bytes");

@@ -1,8 +1,9 @@
-//! Which block service a bucket is, whether it answers, how much it has, and whether it frees what is erased.
+//! Monitors a bucket: its block service id, its availability, its usage, and whether erasing a block frees
+//! the space.
 //!
-//! The object `identity` names the cluster and the block service. Hosts that meet a new bucket at the same time write the same one. The key
-//! of the certificates is not in the bucket: it follows from the cluster secret, and stays in the registry. A restored
-//! registry has no keys, so its hosts derive a new one.
+//! The object `identity` names the cluster and the block service. Hosts that start using a new bucket at the
+//! same time write the same identity. The certificate key is not stored in the bucket: it is derived from the
+//! cluster secret and kept in the registry. A restored registry has no keys, so its hosts derive a new one.
 
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
@@ -23,46 +24,50 @@ use super::key::KEY;
 use super::{BLOCKS, Bucket, BucketKey, Coding, owner};
 
 const FAILURE_DOMAIN: &str = "cloud";
-/// How often identity and owner are read while the bucket answers, and while it does not. The first costs a few dollars a year.
+/// Interval between reads of the identity and the owner while the bucket is reachable. These reads cost a few
+/// dollars a year. `POLL_INTERVAL_WHILE_DOWN` applies while the bucket is down.
 pub(crate) const LOOK_EVERY: Duration = Duration::from_secs(10);
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
-/// The pause after the blocks were counted: at least this, and so much for each page of the listing.
+/// Minimum interval between two counts of the blocks. The interval is also at least `COUNT_PAUSE_PER_PAGE`
+/// for each page of the listing.
 const COUNT_PAUSE_MIN: Duration = Duration::from_secs(60);
 const COUNT_PAUSE_PER_PAGE: Duration = Duration::from_secs(10);
-/// The pause between looks for old versions doubles up to the second time while their result stays.
+/// Initial pause between checks for old object versions. The pause doubles, up to `VERSIONS_PAUSE_MAX`, while
+/// the result stays the same.
 const VERSIONS_PAUSE_MIN: Duration = Duration::from_secs(1);
 const VERSIONS_PAUSE_MAX: Duration = Duration::from_secs(300);
-/// A look may list all blocks, so the pause is longer by one second for each this many.
+/// Number of blocks that lengthens the pause between checks for old versions by one second, because a check
+/// may list all blocks.
 const VERSIONS_PER_SECOND: u64 = 100;
 
-/// What the object `identity` is compared with.
+/// The expected values against which the object `identity` is checked.
 #[derive(Debug)]
 pub(super) struct Expected {
     service: BlockServiceId,
     ours: Owner,
-    /// The registry had the block service when this process started.
+    /// Whether the registry listed the block service when this process started.
     is_listed: bool,
     is_borrowed: bool,
     key: Option<BucketKey>,
 }
 
-/// Whose a bucket is that this cluster knows.
+/// Ownership of a bucket that this cluster knows.
 #[derive(Debug)]
 pub(super) enum Standing {
-    /// With the count of restores in its identity.
+    /// This cluster owns the bucket. `restores` is the restore count in the bucket's identity.
     Ours { restores: u32 },
-    /// A restore has taken it from this cluster; with a text for people.
+    /// A restore has taken the bucket from this cluster. Holds a human-readable explanation.
     TakenOver(String),
     /// This cluster is a read-only restore.
     Borrowed,
 }
 
 impl Bucket {
-    /// Serves the bucket from now on.
+    /// Starts serving the bucket, and keeps monitoring it.
     ///
     /// # Errors
-    /// If its key is missing or wrong, or if it cannot be used and the cluster does not know it. One that the cluster knows is reported
-    /// as down until it is back.
+    /// Fails if the bucket's key is missing or wrong, or if the bucket is unusable and unknown to the
+    /// cluster. A bucket that the cluster knows is instead reported as down until it is back.
     pub async fn watch(&self, registry: &Registry, secret: &Secret) -> Result<Infallible, String> {
         let address = self.objects.address();
         let map = loop {
@@ -122,7 +127,7 @@ impl Bucket {
         if let Some(known) = known {
             let mut state = self.state.lock();
             (state.used_bytes, state.blocks) = (known.used_bytes, known.blocks);
-            // It may be a copy of a bucket that others still serve.
+            // A bucket at a new address may be a copy of a bucket that other hosts still serve.
             state.refused_until = (known.path != path).then(Instant::now);
         }
         let key = known
@@ -139,7 +144,8 @@ impl Bucket {
         })
     }
 
-    /// A bucket that was copied to another address keeps its block service.
+    /// Returns the block service id from the bucket's identity, creating the identity if there is none. A
+    /// bucket that was copied to another address keeps its id.
     async fn find_or_write_identity(
         &self,
         map: &pb::ClusterMapReply,
@@ -156,7 +162,7 @@ impl Bucket {
         }
     }
 
-    /// Checks that the bucket answers, is the same, and was not taken over.
+    /// Checks that the bucket is reachable, has the expected identity, and has not been taken over.
     pub(super) async fn look(&self) -> Result<(), Unusable> {
         match Box::pin(self.look_at_identity()).await? {
             Standing::Ours { .. } | Standing::Borrowed => Ok(()),
@@ -194,7 +200,8 @@ impl Bucket {
         Ok(Standing::Ours { restores })
     }
 
-    /// The coding that was seen first stays (BL-14).
+    /// Records the bucket's coding (its encryption) when it is first seen, and fails if it changes later
+    /// (BL-14).
     fn learn_coding(&self, found: &Coding, expected: &Expected) -> Result<(), Unusable> {
         let known = self.coding.get_or_init(|| {
             if expected.key.is_some() && !found.is_encrypted() {
@@ -243,7 +250,7 @@ impl Bucket {
                 Ok(OldVersions::Freed) => pb::ErasedBlocks::Freed,
                 Ok(OldVersions::PerhapsKept) => pb::ErasedBlocks::PerhapsKept,
                 Ok(OldVersions::Kept) => pb::ErasedBlocks::Kept,
-                // `keep_looking` reports a bucket that is away.
+                // `poll_owner` reports an unreachable bucket.
                 Err(_) => before,
             };
             self.state.lock().erased_blocks = found;

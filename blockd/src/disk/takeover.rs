@@ -1,4 +1,5 @@
-//! Takes over a disk of the cluster from which this one was restored, if the restore itself did not have it (BK-5).
+//! Takes over a disk of the cluster from which this one was restored, if the disk was not available to the
+//! restore itself (BK-5).
 
 use eggs_blockd_core::Owner;
 use eggs_blockd_core::fence::{Verdict, decide, is_listed};
@@ -9,16 +10,18 @@ use crate::offline::OfflineDisk;
 use crate::store::owned_identity;
 
 impl Disk {
-    /// Whether the last look has found a disk of another cluster, which a restored cluster may take over.
+    /// Returns whether the last check found a disk of another cluster, which a restored cluster may take
+    /// over.
     pub(crate) fn is_foreign(&self) -> bool {
         self.state.lock().is_foreign
     }
 
-    /// Makes this cluster the owner if its map allows that, and otherwise changes nothing. Returns whether it did. Blocks.
+    /// Makes this cluster the owner of the disk if `map` allows it, and otherwise changes nothing. Returns
+    /// whether the disk was taken over. This function may block.
     pub(crate) fn take_over(&self, map: &pb::ClusterMapReply) -> bool {
         let ours = Owner::of_map(self.cluster, map);
         let may = |service, owner| decide(owner, ours, is_listed(map, service)) == Verdict::TakeOver;
-        // A disk that stays foreign is not even locked.
+        // Do not even lock a disk that cannot be taken over.
         if !owned_identity(self.path()).is_some_and(|(identity, owner)| may(identity.service, owner)) {
             return false;
         }
@@ -36,7 +39,8 @@ impl Disk {
         taken == Ok(true)
     }
 
-    /// The same for a missing disk of a running service, which is then served. Returns at once if it is being checked already.
+    /// Takes over a missing disk of a running service, and then serves it. Returns immediately if the disk is
+    /// already being checked.
     pub(crate) fn take_over_and_serve(&self, map: &pb::ClusterMapReply) {
         if !self.begin_to_look() {
             return;
@@ -47,7 +51,7 @@ impl Disk {
         self.looked();
     }
 
-    /// Why a disk that this cluster should take over is still foreign.
+    /// Returns the reason why a disk that this cluster should take over is still foreign.
     pub(crate) fn not_taken_over(&self) -> Option<String> {
         self.state.lock().not_taken_over.clone()
     }

@@ -1,8 +1,9 @@
-//! Decides what happens at a place without a disk (BL-6).
+//! Decides what to do when a configured path has no disk (BL-6).
 //!
-//! An empty folder may be a new disk, or the mount point of a disk that is not mounted yet, and whatever is written
-//! there would be hidden after the mount. The folder does not show the difference. The cluster knows it, since it
-//! remembers every disk and its path until people let it forget them.
+//! An empty directory may be a new disk, or the mount point of a disk that is not mounted yet, in which case
+//! anything written there would be hidden after the mount. The two cases look the same locally. The cluster
+//! can tell them apart, because it remembers every disk and its path until an administrator tells it to
+//! forget the disk.
 
 use std::path::Path;
 
@@ -13,40 +14,42 @@ use eggs_proto::{BlockServiceId, pb};
 use super::Disk;
 use crate::store::{Contents, OpenProblem, inspect};
 
-/// What to do if there is no disk in its place.
+/// The action to take if there is no disk at the configured path.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Vacant {
-    /// Make a new disk when the disks are opened.
+    /// Format a new disk when the disks are opened.
     Format,
-    /// Ask the cluster, and make a new disk if it remembers none there, except those in `replaced`.
+    /// Ask the cluster, and format a new disk if the cluster remembers no disk at this path, other than the
+    /// disks in `replaced`.
     Ask { replaced: Vec<BlockServiceId> },
-    /// The disk was there before, so it is lost until it is back.
+    /// A disk was at this path before, so treat it as lost until it is back.
     Lost,
 }
 
-/// The process that asks the cluster.
+/// Identifies this process when it asks the cluster about missing disks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Asker {
     /// The address that this process registers.
     pub address: String,
-    /// When this process first asked, by the registry's clock. If a disk has been silent since then, it may have been
-    /// on this host.
+    /// The time of this process's first query, by the registry's clock. A disk that has sent no heartbeat
+    /// since then may have been on this host.
     pub since: u64,
 }
 
 impl Asker {
-    /// Whether another process has the disk, and has sent a heartbeat since this one asked.
+    /// Returns whether another process serves the disk and has sent a heartbeat since this process first
+    /// asked.
     pub fn is_elsewhere(&self, info: &pb::BlockServiceInfo) -> bool {
         info.address != self.address && info.flags & (STALE | LOST) == 0 && info.last_seen > self.since
     }
 
-    /// Whether no other process has the disk.
+    /// Returns whether no other process serves the disk.
     fn is_free(&self, info: &pb::BlockServiceInfo) -> bool {
         info.address == self.address || info.flags & (STALE | LOST) != 0
     }
 }
 
-/// A place on this host.
+/// A configured disk path on this host.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Site<'a> {
     pub path: &'a Path,
@@ -54,14 +57,15 @@ pub(crate) struct Site<'a> {
     pub replaced: &'a [BlockServiceId],
 }
 
-/// What the cluster remembers about a place.
+/// The cluster's record of which disk was at a path.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Memory<'a> {
-    /// No missing disk.
+    /// No disk is missing from this path.
     Nothing,
-    /// A disk that was here, or is at the same path of another host. The cluster will hear of that host soon.
+    /// A disk either was at this path, or is at the same path on another host. In the latter case the cluster
+    /// will soon receive a heartbeat from that host.
     Unclear,
-    /// This disk; if there were several, the last one.
+    /// The disk that was at this path, or the most recent one if there were several.
     Disk(&'a pb::BlockServiceInfo),
 }
 
@@ -82,8 +86,8 @@ impl Site<'_> {
 }
 
 impl Disk {
-    /// Whether the process runs without the disk, even if it has no other, because the disk may come back or is new.
-    /// All other problems need people.
+    /// Returns whether the process keeps running without the disk, even if it has no other disk, because the
+    /// disk may come back or is new. All other problems need an administrator.
     pub fn is_waited_for(&self, problem: &OpenProblem) -> bool {
         match self.config.vacant {
             Vacant::Format => false,
@@ -92,7 +96,8 @@ impl Disk {
         }
     }
 
-    /// A message for people: why it is not served, and what they can do.
+    /// Returns a human-readable message that says why the disk is not served and what the administrator can
+    /// do.
     pub(super) fn why(&self, problem: &OpenProblem) -> String {
         let vacant = matches!(problem, OpenProblem::Missing | OpenProblem::NotFormatted);
         if !vacant || !matches!(self.config.vacant, Vacant::Ask { .. }) {
@@ -109,8 +114,8 @@ impl Disk {
         }
     }
 
-    /// Decides, from what the cluster remembers, whether a missing disk is lost or new. Returns true if a new one must
-    /// be made.
+    /// Decides from the cluster map whether a missing disk is lost or new. Returns true if a new disk must be
+    /// formatted.
     pub(crate) fn settle(&self, map: &pb::ClusterMapReply, asker: &Asker) -> bool {
         if !self.is_missing() {
             return false;
@@ -120,7 +125,7 @@ impl Disk {
             Vacant::Format | Vacant::Lost => (false, &[][..]),
         };
         if asks {
-            // People have forgotten the disk or replaced it, or it is in another host now.
+            // An administrator has forgotten or replaced the disk, or it is now in another host.
             let is_given_up = |id: BlockServiceId| {
                 let info = map.block_services.iter().find(|info| info.id == id.0);
                 replaced.contains(&id) || info.is_none_or(|info| asker.is_elsewhere(info))
@@ -147,8 +152,8 @@ impl Disk {
         }
     }
 
-    /// Makes a new disk if the folder has none, and otherwise changes nothing. Blocks. Returns at once if the disk is
-    /// being checked already.
+    /// Formats a new disk if the directory has none, and otherwise changes nothing. This function may block.
+    /// Returns immediately if the disk is already being checked.
     pub(crate) fn make_new(&self) {
         if !self.begin_to_look() {
             return;
@@ -192,7 +197,7 @@ mod tests {
         assert_eq!(found(place, &[info(1, "/disks/1", "a:5003", STALE)]), "nothing", "another place");
         assert_eq!(found(place, &[info(1, "/disks/0", "a:5003", 0)]), "1", "it was here a moment ago");
         assert_eq!(found(place, &[info(1, "/disks/0/", "a:7", LOST)]), "1", "at another port");
-        // This host at its former address, or another host of the rack.
+        // The address may be this host's former address, or another host in the rack.
         let other = info(1, "/disks/0", "b:5003", 0);
         assert_eq!(found(place, std::slice::from_ref(&other)), "unclear");
         let heard = pb::BlockServiceInfo { last_seen: 101, ..other.clone() };

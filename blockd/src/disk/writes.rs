@@ -1,4 +1,5 @@
-//! Follows the writes of a disk: failures mark it until a probe succeeds (BL-16), and changes raise its counter (BL-15).
+//! Tracks the writes to a disk: a failure marks the disk until a probe succeeds (BL-16), and changes
+//! increment its counter (BL-15).
 
 use std::sync::LazyLock;
 use std::sync::atomic::Ordering;
@@ -16,7 +17,7 @@ impl Disk {
     pub(crate) fn write_fault(&self, error: &StoreError) -> Refusal {
         if matches!(error, StoreError::Io { .. }) {
             match error.code() {
-                // `fault` counts this one.
+                // `fault` counts this error.
                 BlockError::Io => self.mark(&error.to_string()),
                 BlockError::ReadOnly => self.count_and_mark(&error.to_string()),
                 _ => {}
@@ -38,7 +39,8 @@ impl Disk {
         state.writes.write_failed(error, STOPWATCH.now());
     }
 
-    /// Marks a disk whose file system has stopped writing, and probes a marked one when that is due. Blocks.
+    /// Marks the disk if its file system has stopped accepting writes, and probes a marked disk when a probe
+    /// is due. This function may block.
     pub(super) fn look_at_writes(&self, store: &Store) {
         let (is_marked, is_due) = {
             let writes = &self.state.lock().writes;
@@ -58,7 +60,7 @@ impl Disk {
         self.store().is_ok_and(|store| store.has_uncounted_changes())
     }
 
-    /// Blocks.
+    /// Increments the disk's counter. This function may block.
     pub(crate) fn raise_counter(&self) {
         if let Ok(store) = self.store()
             && let Err(error) = store.raise_counter()

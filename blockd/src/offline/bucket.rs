@@ -1,4 +1,5 @@
-//! A bucket without its daemon. A bucket has no lock, so hosts of the old cluster may still serve it.
+//! Access to a bucket without its daemon. A bucket has no lock, so hosts of the old cluster may still be
+//! serving it.
 
 use std::time::Duration;
 
@@ -15,10 +16,11 @@ use super::{OfflineError, next_owner, only_read};
 use crate::bucket::backups::{self, Found};
 use crate::bucket::{BucketKey, Coding, LOOK_EVERY, identity, owner};
 
-/// Within this time an old host has given up asking its registry, has looked at the identity, and has its answer.
+/// Time that a host of the old cluster needs to notice a takeover: its registry request times out, and it
+/// reads the bucket's identity.
 const NOTICE_MAX: Duration = LOOK_EVERY.saturating_add(Duration::from_secs(5));
 
-/// A bucket of any cluster.
+/// A bucket, opened without a daemon, that may belong to any cluster.
 #[derive(Debug)]
 pub struct OfflineBucket {
     objects: eggs_cloud::Bucket,
@@ -27,10 +29,12 @@ pub struct OfflineBucket {
 }
 
 impl OfflineBucket {
-    /// Reads the identity, and takes the key from `EGGS_BUCKET_KEY` or `EGGS_BUCKET_KEY_FILE`. Changes nothing.
+    /// Reads the identity, and takes the key from `EGGS_BUCKET_KEY` or `EGGS_BUCKET_KEY_FILE`. Changes
+    /// nothing.
     ///
     /// # Errors
-    /// `NoIdentity`, `KeyMissing`, `WrongKey`, `Newer`, or `Failed` if the key is invalid or the bucket does not answer.
+    /// `NoIdentity`, `KeyMissing`, `WrongKey`, `Newer`, or `Failed` if the key is invalid or the bucket is
+    /// unreachable.
     pub fn open(objects: eggs_cloud::Bucket) -> BoxFuture<'static, Result<OfflineBucket, OfflineError>> {
         Box::pin(async move {
             let key = BucketKey::from_environment().map_err(OfflineError::Failed)?;
@@ -56,18 +60,21 @@ impl OfflineBucket {
         self.coding.is_encrypted()
     }
 
-    /// Gives the bucket to a restored cluster, and waits until hosts of the old one have noticed. If this is interrupted, it can be repeated.
+    /// Transfers the bucket to a restored cluster, and waits until the hosts of the old cluster have noticed.
+    /// An interrupted call can be repeated.
     ///
     /// # Errors
-    /// `TakenOver` if another cluster has it with at least this count of restores, and `Failed` if the bucket does not answer.
+    /// `TakenOver` if another cluster owns the bucket with at least the same restore count, and `Failed` if
+    /// the bucket is unreachable.
     pub fn take_over(&self, new: Owner) -> BoxFuture<'_, Result<(), OfflineError>> {
         Box::pin(async move {
             let restores = self.write_owner(new).await?.restores;
-            // The old claim goes last, so a repetition waits unless this wait was over.
+            // The old claim is deleted last, so a repeated call waits again unless the wait had completed.
             let outdated = owner::outdated(&self.objects, restores).await?;
             if !outdated.is_empty() {
                 tokio::time::sleep(NOTICE_MAX).await;
-                // A host that starts writes the identity again, to find out whether the server has conditional puts.
+                // Write the owner again, because a starting host rewrites the identity to find out whether
+                // the server supports conditional puts.
                 self.write_owner(new).await?;
             }
             for path in outdated {

@@ -1,4 +1,5 @@
-//! A disk without its daemon. All functions here block, also the async ones, which need no runtime.
+//! Access to a disk without its daemon. All functions here block, including the async ones, which need no
+//! runtime.
 
 use std::os::fd::OwnedFd;
 use std::path::Path;
@@ -13,16 +14,17 @@ use parking_lot::Mutex;
 use super::{OfflineError, next_owner, only_read};
 use crate::store::{self, BackupFolder, OpenProblem, StoreError};
 
-/// What a folder says of itself.
+/// Summary of a disk, read from its directory without locking it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Peeked {
     pub formatted_by: ClusterId,
     pub owner: Owner,
-    /// It has a manifest.
+    /// Whether the disk has a backup manifest.
     pub has_backup: bool,
 }
 
-/// Looks at a disk that may be in use. `None`: there is no disk that this version can read.
+/// Reads the summary of a disk that may be in use. Returns `None` if there is no disk that this version can
+/// read.
 pub fn peek(path: &Path) -> Option<Peeked> {
     let root = store::open_root(path).ok()?;
     let (identity, owner, _) = store::identity(&root).ok()?;
@@ -31,7 +33,7 @@ pub fn peek(path: &Path) -> Option<Peeked> {
     Some(Peeked { formatted_by: identity.cluster, owner, has_backup })
 }
 
-/// A disk of any cluster.
+/// A disk, opened without a daemon, that may belong to any cluster.
 #[derive(Debug)]
 pub struct OfflineDisk {
     root: OwnedFd,
@@ -40,10 +42,10 @@ pub struct OfflineDisk {
 }
 
 impl OfflineDisk {
-    /// Locks the disk until the result is dropped. Changes nothing.
+    /// Opens the disk and locks it until the result is dropped. Changes nothing.
     ///
     /// # Errors
-    /// `NotADisk`, `InUse`, `Damaged`, `Newer`, or `Failed` with an error of the disk.
+    /// `NotADisk`, `InUse`, `Damaged`, `Newer`, or `Failed` for an I/O error.
     pub fn open(path: &Path) -> Result<OfflineDisk, OfflineError> {
         let root = store::open_root(path)?;
         store::lock(&root)?;
@@ -53,7 +55,7 @@ impl OfflineDisk {
     /// Opens a disk that may be in use, only to read its backups.
     ///
     /// # Errors
-    /// As [`OfflineDisk::open`].
+    /// Same as [`OfflineDisk::open`].
     pub fn borrow(path: &Path) -> Result<OfflineDisk, OfflineError> {
         OfflineDisk::at(store::open_root(path)?)
     }
@@ -75,10 +77,12 @@ impl OfflineDisk {
         *self.owner.lock()
     }
 
-    /// Gives the disk to a restored cluster, durably. If this is interrupted, the disk has the old owner or the new one.
+    /// Durably transfers the disk to a restored cluster. If this is interrupted, the disk has either the old
+    /// owner or the new one.
     ///
     /// # Errors
-    /// `TakenOver` if another cluster has it with at least this count of restores, and `Failed` with an error of the disk.
+    /// `TakenOver` if another cluster owns the disk with at least the same restore count, and `Failed` for an
+    /// I/O error.
     pub fn take_over(&self, new: Owner) -> Result<(), OfflineError> {
         let mut owner = self.owner.lock();
         let next = next_owner(*owner, new)?;

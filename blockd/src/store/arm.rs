@@ -1,7 +1,8 @@
-//! Reads from hard disks, where a seek costs as much as a megabyte and a half (ADR 0087).
+//! Schedules reads from hard disks, where a seek takes as long as reading a megabyte and a half (ADR 0087).
 //!
-//! The kernel's read-ahead begins with short requests, and serves all readers in turns. So a range is first brought into the page cache
-//! as a whole. Only two long ranges are in the disk's queue at a time, so a short read does not wait behind a whole scan.
+//! The kernel's read-ahead starts with short requests and alternates between all readers. To avoid those
+//! seeks, a range is first loaded into the page cache as a whole. At most two long ranges are in the disk's
+//! queue at a time, so a short read does not wait behind a whole scan.
 
 use std::ops::Range;
 
@@ -14,18 +15,19 @@ use super::read::StoredBlock;
 use super::segment::WHOLE_BYTES_MAX;
 use super::{DiskFile, Store};
 
-/// What is read after one seek. That takes about 20 ms.
+/// Number of bytes that are read after one seek, which takes about 20 ms.
 pub(super) const STEP_BYTES: u32 = 4 << 20;
-/// Ranges from this length on wait for their turn.
+/// Minimum length of a long read. Long reads are queued per disk.
 const LONG_BYTES: u32 = 512 << 10;
 /// A gap of up to this length is quicker to read than to skip.
 const GAP_BYTES_MAX: u32 = 512 << 10;
-/// One is being read, and the disk knows the next.
+/// Maximum number of long reads in the disk's queue: one in progress, and the next.
 const LONG_READS_MAX: u64 = 2;
-/// The kernel cuts an advice down to the longest request of the disk or its read-ahead, which is rarely less than this.
+/// Size of one `fadvise` call. The kernel truncates the advice to the disk's maximum request size or its
+/// read-ahead, which is rarely less than this.
 const ADVICE_BYTES: u64 = 1 << 20;
 
-/// The long reads of one disk, in the order of their arrival.
+/// A first-in, first-out queue for the long reads of one disk.
 #[derive(Debug, Default)]
 pub(super) struct Arm {
     counts: Mutex<Counts>,
@@ -52,7 +54,7 @@ impl Arm {
 }
 
 impl Store {
-    /// The segment of a block, and its offset there.
+    /// Returns the segment number of a block, and the block's offset in that segment.
     pub fn position(&self, block: eggs_proto::BlockId) -> Option<(u32, u32)> {
         self.books.lock().index.get(block).map(|place| (place.segment, place.offset))
     }
@@ -61,7 +63,7 @@ impl Store {
         self.identity().storage_class == CLASS_HDD
     }
 
-    /// Has a hard disk read short records that lie close together with one request.
+    /// On a hard disk, prefetches short records that are close together with one request.
     pub(super) fn load_neighbours(&self, places: impl Iterator<Item = Location>) {
         if !self.is_hard_disk() {
             return;
@@ -73,7 +75,7 @@ impl Store {
         }
     }
 
-    /// Makes the next reads of these blocks show what the disk has, and not what was in memory.
+    /// Evicts the blocks from the page cache, so that the next reads return the data on the disk.
     pub fn reload(&self, blocks: impl Iterator<Item = eggs_proto::BlockId>) {
         let stored = blocks.filter_map(|block| self.read(block).ok());
         let places =
@@ -81,7 +83,8 @@ impl Store {
         self.load_neighbours(places.into_iter());
     }
 
-    /// Brings a range of a segment into the page cache. Errors are left to the read that follows.
+    /// Loads a range of a segment into the page cache. Errors are ignored, because the following read reports
+    /// them.
     pub(super) fn load(&self, file: &DiskFile, range: Range<u32>) {
         let is_long = range.len() >= LONG_BYTES as usize;
         let Range { start, end } = u64::from(range.start)..u64::from(range.end);
@@ -101,7 +104,7 @@ impl Store {
     }
 }
 
-/// Ranges of segments that cover the records, each of one step at most.
+/// Merges nearby records into segment ranges of at most `STEP_BYTES` each.
 fn runs(mut places: Vec<Location>) -> Vec<(u32, Range<u32>)> {
     places.sort_unstable_by_key(|place| (place.segment, place.offset));
     let mut runs = Vec::<(u32, Range<u32>)>::new();
@@ -118,8 +121,9 @@ fn runs(mut places: Vec<Location>) -> Vec<(u32, Range<u32>)> {
     runs
 }
 
-/// What to read of a record for `wanted` bytes of its block, as offsets in the segment. Its checksums lie just before its first step. A long
-/// read goes on to the end of its step, since its reader will ask for that next. So does one at the start of a block of a photo's size.
+/// Returns the range of the segment to prefetch for the `wanted` bytes of a block. The block's checksums are
+/// stored just before its first step (`STEP_BYTES`). A long read is extended to the end of its step, because
+/// the reader will request that next. A read at the start of a photo-sized block is extended in the same way.
 pub(super) fn worth_reading(place: Location, wanted: Range<u32>) -> Range<u32> {
     let extent = place.extent();
     let goes_on = wanted.len() >= LONG_BYTES as usize || wanted.start == 0 && place.size <= STEP_BYTES / 2;
@@ -147,7 +151,7 @@ mod tests {
 
     #[test]
     fn long_reads_and_short_blocks_are_read_further_than_asked() {
-        // In KiB of the block. `None`: from the record's header.
+        // Values are in KiB within the block. A `start` of `None` means the record's header.
         for (size, wanted, start, end) in [
             (768, 0..256, None, 768),
             (16384, 0..4, None, 4),

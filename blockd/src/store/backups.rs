@@ -1,8 +1,9 @@
-//! The folder `backup` of a disk: files that never change ([`eggs_backup_core::Place`]).
+//! The `backup` directory of a disk, which stores immutable files ([`eggs_backup_core::Place`]).
 //!
-//! A file is written under one fixed name, and gets its own when it is durable. One thread at a time changes the folder, and one process
-//! has the disk, so a free name stays free until the rename. These writes do not count as [`super::files::Underway`]: the blocks decide
-//! whether a disk is lost.
+//! A file is written under a fixed temporary name, and renamed once it is durable. Only one thread at a time
+//! changes the directory, and only one process has the disk, so a free name stays free until the rename.
+//! These writes are not tracked in [`super::files::Underway`], because only block I/O determines whether a
+//! disk is lost.
 
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -22,30 +23,32 @@ use super::{Store, StoreError, io_error};
 use crate::backups::Put;
 
 pub(super) const BACKUP: &str = "backup";
-/// The name of a file while it is written.
+/// The temporary name of a file while it is being written.
 const UNFINISHED: &str = "unfinished";
-/// File systems round their times, so a change within this time of another may leave the folder's time as it is.
+/// Upper bound on the granularity of file system timestamps. A change within this time of the previous change
+/// may leave the directory's timestamp unchanged.
 const TIME_STEP_MAX: Duration = Duration::from_secs(3);
 
-/// What the folder of an open disk holds.
+/// In-memory state of the backup directory of an open disk.
 #[derive(Debug, Default)]
 pub(super) struct Backups {
-    /// How many files `bytes` counts. It is locked while the folder changes.
+    /// Number of files that are counted in `bytes`. This lock is held while the directory is modified.
     files: Mutex<usize>,
     bytes: AtomicU64,
     listed: Mutex<Option<Listed>>,
 }
 
-/// The last listing. The janitor also lists an idle folder, and to read that again could wake the drive.
+/// The cached listing of the backup directory. The janitor also lists idle directories, and reading one again
+/// could spin up the drive.
 #[derive(Debug)]
 struct Listed {
     version: Version,
     names: Vec<Name>,
-    /// An open folder keeps its inode in the kernel's memory.
+    /// Keeping the directory open keeps its inode in the kernel's memory.
     _folder: OwnedFd,
 }
 
-/// It changes whenever any program adds or removes a file.
+/// A version of the backup directory, which changes whenever any program adds or removes a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Version {
     inode: u64,
@@ -53,7 +56,7 @@ struct Version {
 }
 
 impl Backups {
-    /// Reads the folder only if it may have changed.
+    /// Returns the file names, reading the directory only if it may have changed.
     fn names(&self, folder: &BackupFolder, now: Time) -> Result<Vec<Name>, StoreError> {
         let version = folder.version()?;
         let mut listed = self.listed.lock();
@@ -68,7 +71,7 @@ impl Backups {
     }
 }
 
-/// The open folder.
+/// An open backup directory.
 #[derive(Debug)]
 pub(crate) struct BackupFolder {
     folder: OwnedFd,
@@ -76,7 +79,7 @@ pub(crate) struct BackupFolder {
 }
 
 impl BackupFolder {
-    /// `None`: the disk at `root` has no such folder.
+    /// Opens the backup directory of the disk at `root`. Returns `None` if the disk has none.
     pub fn open(root: &OwnedFd) -> Result<Option<BackupFolder>, StoreError> {
         match rfs::openat(root, BACKUP, DIRECTORY | OFlags::NOFOLLOW, Mode::empty()) {
             Ok(folder) => Ok(Some(BackupFolder { folder, faults: None })),
@@ -85,7 +88,8 @@ impl BackupFolder {
         }
     }
 
-    /// The files of the disk at `root`, in order. Those with foreign names are left out.
+    /// Returns the sorted names of the backup files on the disk at `root`. Files with unrecognized names are
+    /// skipped.
     pub fn list(root: &OwnedFd) -> Result<Vec<Name>, StoreError> {
         BackupFolder::open(root)?.map_or(Ok(Vec::new()), |folder| folder.names())
     }
@@ -106,7 +110,8 @@ impl BackupFolder {
         Ok(names)
     }
 
-    /// `None`: there is no such file. One with a bad sector is corrupt, so that its writer replaces it.
+    /// Reads a file, or returns `None` if it does not exist. A file with a bad sector is reported as corrupt,
+    /// so that its writer replaces it.
     pub fn read(&self, name: Name) -> Result<Option<Bytes>, StoreError> {
         let file = match self.file(&name.to_string(), OFlags::RDONLY) {
             Ok(file) => file,
@@ -126,7 +131,7 @@ impl BackupFolder {
         }
     }
 
-    /// The name is not durable yet.
+    /// Writes and syncs a file. The caller must sync the directory to make the name durable.
     fn write(&self, name: Name, bytes: &[u8]) -> Result<(), StoreError> {
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::TRUNC;
         let file = self.file(UNFINISHED, flags).map_err(io_error("make a file of a backup"))?;
@@ -142,13 +147,13 @@ impl BackupFolder {
         Ok(DiskFile::new(file, format!("{BACKUP}/{name}"), Arc::default(), self.faults.clone()))
     }
 
-    /// 0 if it is missing.
+    /// Returns the length of a file, or 0 if the file is missing.
     fn length(&self, name: Name) -> u64 {
         let stat = rfs::statat(&self.folder, name.to_string(), AtFlags::SYMLINK_NOFOLLOW);
         stat.map_or(0, |stat| stat.st_size as u64)
     }
 
-    /// Returns whether the file was there.
+    /// Removes a file, and returns whether it existed.
     fn remove(&self, name: &str) -> Result<bool, StoreError> {
         match rfs::unlinkat(&self.folder, name, AtFlags::empty()) {
             Ok(()) => Ok(true),
@@ -163,12 +168,13 @@ impl BackupFolder {
 }
 
 impl Store {
-    /// The bytes of all files of backups. This never waits for the disk.
+    /// Returns the total size of all backup files. Never waits for the disk.
     pub(crate) fn backup_bytes(&self) -> u64 {
         self.backups.bytes.load(Ordering::Relaxed)
     }
 
-    /// Removes what a killed process has left, and counts the rest. The blocks are served even if this fails.
+    /// Removes the unfinished file that a killed process may have left, and counts the other files. Blocks
+    /// are served even if this fails.
     pub(super) fn open_backups(&self) {
         let opened = self.backup_folder().and_then(|folder| {
             if let Some(folder) = folder.filter(|_| !self.read_only) {
@@ -181,7 +187,7 @@ impl Store {
         }
     }
 
-    /// Stores a file durably, unless another one has its name.
+    /// Stores a file durably, unless a file with the same name and different contents exists.
     pub(crate) fn put_backup(&self, name: Name, bytes: &[u8]) -> Result<Put, StoreError> {
         let mut files = self.backups.files.lock();
         self.backups.listed.lock().take();
@@ -195,7 +201,8 @@ impl Store {
         }
         self.space()?.admit_backup(bytes.len() as u64)?;
         if let Err(error) = folder.write(name, bytes) {
-            // If this fails too, the next file or the next opening replaces it.
+            // If the removal fails too, the leftover is replaced by the next file or removed when the disk is
+            // next opened.
             let _ = folder.remove(UNFINISHED);
             return Err(error);
         }
@@ -206,19 +213,19 @@ impl Store {
 
     pub(crate) fn get_backup(&self, name: Name) -> Result<Bytes, StoreError> {
         let read = self.backup_folder()?.map_or(Ok(None), |folder| folder.read(name));
-        // On a disk that has vanished, a failure says nothing about the file.
+        // If the disk has vanished, a failed read does not prove that the file is missing or corrupt.
         self.still_there()?;
         read?.ok_or(BlockError::UnknownBlock.into())
     }
 
-    /// All files, in order.
+    /// Returns the sorted names of all backup files.
     pub(crate) fn list_backups(&self) -> Result<Vec<Name>, StoreError> {
         let mut files = self.backups.files.lock();
         let folder = self.backup_folder()?;
         let now = eggs_daemon::clock::wall();
         let names = folder.as_ref().map_or(Ok(Vec::new()), |folder| self.backups.names(folder, now))?;
         self.still_there()?;
-        // The disk was just opened, or people have removed files.
+        // Recount the bytes if the disk was just opened, or an administrator has removed files.
         if *files != names.len() {
             let bytes = folder.map_or(0, |folder| names.iter().map(|&name| folder.length(name)).sum());
             *files = names.len();
@@ -259,7 +266,8 @@ impl Store {
             Ok(()) | Err(Errno::EXIST) => {}
             Err(error) => return Err(io_error("make the directory of backups")(error)),
         }
-        // Also if it was there: the attempt that has made it may have ended before this.
+        // Sync even if the directory already existed, because the attempt that created it may have ended
+        // before the sync.
         rfs::fsync(&self.root).map_err(io_error("make the directory of backups durable"))?;
         self.backup_folder()?.ok_or_else(|| io_error("open the directory of backups")(Errno::NOENT))
     }
@@ -282,7 +290,7 @@ mod tests {
         assert!(backups.listed.lock().is_none());
 
         backups.names(&folder, Time::MAX).unwrap();
-        // Only an answer from memory has this name.
+        // This name can only be returned from the cache.
         backups.listed.lock().as_mut().unwrap().names.push(Name::Manifest(2));
         assert_eq!(backups.names(&folder, Time::MAX).unwrap().len(), 2);
 

@@ -1,7 +1,7 @@
-//! What is known about a disk's blocks: the index in memory, and the journal from which it can be rebuilt.
+//! Bookkeeping for a disk's blocks: the in-memory index, and the journal from which the index can be rebuilt.
 //!
-//! Both change together under one lock, so the journal has the order of the changes. The journal is rewritten when most
-//! of its entries are out of date. That holds the lock only for a copy of the index.
+//! Both are updated together under one lock, so the journal records the changes in order. The journal is
+//! rewritten when most of its entries are obsolete. A rewrite holds the lock only while it copies the index.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -16,21 +16,24 @@ use super::files::DiskFile;
 use super::segment::GroupSync;
 use super::{Store, StoreError, io_error};
 
-/// The name of the journal in the disk's folder …
+/// File name of the journal in the disk's directory.
 pub const JOURNAL: &str = "journal";
-/// … and that of a new one while it is written.
+/// File name of a new journal while it is being written.
 pub const JOURNAL_NEW: &str = "journal.new";
-/// The journal is rewritten when it has more than twice the needed entries and this many in addition.
+/// Number of entries that the journal may have beyond twice the needed entries before it is rewritten.
 const SPARE_ENTRIES: u64 = 64 << 10;
-/// The journal allocates room in steps of this many bytes, so that blocks can still be erased from a full disk.
+/// Step size in which the journal preallocates space, so that blocks can still be erased from a full disk.
 const ROOM_BYTES: u64 = 1 << 20;
 
-/// A whole journal is read and written in pieces of this many entries, so that no single step looks like a hung disk.
+/// Number of entries per piece when a whole journal is read or written, so that no single step takes long
+/// enough to look like a hung disk.
 pub(super) const PIECE_ENTRIES: usize = 2 << 20;
 
-/// While the last entries are written to a new journal, all others wait. So there are at most this many: a few pages …
+/// Maximum number of entries (a few pages) that a rewrite leaves for its final write. All other journal users
+/// wait during that write.
 const LAST_ENTRIES_MAX: usize = 1024;
-/// … unless new ones arrive as fast as they are written, for this many rounds.
+/// Maximum number of catch-up rounds in a rewrite. If new entries arrive as fast as they are written, the
+/// final write exceeds `LAST_ENTRIES_MAX`.
 const ROUNDS_MAX: u32 = 8;
 
 #[derive(Debug)]
@@ -39,11 +42,11 @@ pub struct Books {
     journal: Option<Arc<JournalFile>>,
     /// Number of the next entry.
     next: u64,
-    /// The journal has room up to here.
+    /// The file offset up to which space is preallocated for the journal.
     room: u64,
-    /// Entries since the present rewriting began.
+    /// Entries that were added since the current rewrite began, or `None` if no rewrite is in progress.
     since: Option<Vec<Entry>>,
-    /// Segments with headers that say "erased" and may not be durable yet.
+    /// Segments in which record headers were marked as erased, where the marks may not be durable yet.
     pub marked: BTreeSet<u32>,
 }
 
@@ -58,33 +61,34 @@ impl JournalFile {
         Arc::new(JournalFile { file, group: GroupSync::default() })
     }
 
-    /// Makes its entries durable.
+    /// Makes the journal's entries durable.
     ///
     /// # Errors
-    /// Those of the disk.
+    /// I/O errors of the disk.
     pub fn sync(&self, store: &Store) -> Result<(), StoreError> {
         self.group.sync(&self.file, &store.counters).map_err(io_error("make the journal durable"))
     }
 }
 
 impl Books {
-    /// `next`: the number after the journal's last good entry.
+    /// Creates the bookkeeping state. `next` is the number that follows the journal's last valid entry.
     pub fn new(index: Index, journal: Option<Arc<JournalFile>>, next: u64) -> Books {
         Books { index, journal, next, room: 0, since: None, marked: BTreeSet::new() }
     }
 
-    /// Records that blocks are durable at new places. Returns their former places.
+    /// Records that blocks are durable at new locations. Returns their previous locations.
     pub fn put(&mut self, blocks: &[(BlockId, Location)]) -> Vec<Option<Location>> {
         let entries: Vec<Entry> = blocks.iter().map(|&(block, place)| Entry::Put { block, place }).collect();
-        // If the entries are missing, the journal must not call the segment sealed. So it is not used any more.
+        // If the entries cannot be written, the journal must never record the segment as sealed. A failed
+        // write therefore takes the journal out of use.
         let _ = self.tell(&entries);
         blocks.iter().map(|&(block, place)| self.index.put(block, place)).collect()
     }
 
-    /// Records erased blocks. They are erased once the returned journal is durable.
+    /// Records blocks as erased. The erasure is permanent once the returned journal has been synced.
     ///
     /// # Errors
-    /// Those of the journal; the blocks are still there then.
+    /// Fails if the journal cannot be written, in which case the blocks remain.
     pub fn erase(&mut self, blocks: &[(BlockId, Location)]) -> Result<Arc<JournalFile>, StoreError> {
         let entries: Vec<Entry> =
             blocks.iter().map(|&(block, place)| Entry::Erased { block, place }).collect();
@@ -106,18 +110,19 @@ impl Books {
         let _ = self.tell(&[Entry::Removed { segment }]);
     }
 
-    /// Whether the journal should be rewritten, or cannot be appended to any more.
+    /// Returns whether the journal should be rewritten, because it is too long or can no longer be appended
+    /// to.
     pub fn wants_rewriting(&self) -> bool {
         let needed = self.index.len() as u64 + self.index.totals().segments;
         self.usable().is_none() || self.next > 2 * needed + SPARE_ENTRIES
     }
 
-    /// The journal, if it can be used.
+    /// Returns the journal, if it is usable.
     pub fn journal(&self) -> Option<Arc<JournalFile>> {
         self.usable().cloned()
     }
 
-    /// Whether it can take no entries until it is rewritten.
+    /// Returns whether the journal cannot accept entries until it is rewritten.
     pub fn is_broken(&self) -> bool {
         self.usable().is_none()
     }
@@ -137,7 +142,8 @@ impl Books {
         let at = self.next * ENTRY_BYTES as u64;
         if at + bytes.len() as u64 + ROOM_BYTES / 4 > self.room {
             self.room = at + bytes.len() as u64 + ROOM_BYTES;
-            // This is for later entries. There may be room for the present ones already.
+            // The allocation is for later entries. A failure is ignored, because there may already be space
+            // for the current entries.
             let _ = journal.file.allocate(at, self.room - at, true);
         }
         if let Err(error) = journal.file.write_all(&bytes, at) {
@@ -155,10 +161,10 @@ fn encoded(entries: &[Entry], first: u64) -> Vec<u8> {
 }
 
 impl Store {
-    /// Writes a new journal with only the present state.
+    /// Writes a new journal that contains only the current state.
     ///
     /// # Errors
-    /// Those of the disk; the old journal stays.
+    /// I/O errors of the disk. The old journal is kept.
     pub fn rewrite_journal(&self) -> Result<(), StoreError> {
         let (entries, marked) = {
             let mut books = self.books.lock();
@@ -182,8 +188,9 @@ impl Store {
     }
 
     fn write_journal(&self, entries: Vec<Entry>, marked: &BTreeSet<u32>) -> Result<(), StoreError> {
-        // The new journal has no entries about erased blocks, so their headers must say it. If these cannot be made
-        // durable any more, the journal has entries.
+        // The new journal has no entries for erased blocks, so their headers must durably mark them as
+        // erased. If a segment can no longer be synced, the journal gets entries for its erased blocks
+        // instead.
         let mut failed = BTreeSet::new();
         let mut told = Vec::new();
         for &number in marked {
@@ -196,15 +203,16 @@ impl Store {
                 result?;
             }
         }
-        // These come first, because a block is still there while it is being erased.
+        // The erasures come before the other entries, because a block that is being erased is still in the
+        // index.
         told.extend(entries);
         let flags = OFlags::RDWR | OFlags::CREATE | OFlags::TRUNC | OFlags::CLOEXEC;
         let fd = rfs::openat(&self.root, JOURNAL_NEW, flags, Mode::from_raw_mode(0o600))
             .map_err(io_error("make a journal"))?;
         let journal = JournalFile::new(self.file(fd, JOURNAL_NEW));
         let mut next = self.fill_journal(&journal, told)?;
-        // Adds the entries that were made meanwhile, until few are left. Those are written under the lock, because
-        // later entries go to the new journal.
+        // Append the entries that were added meanwhile, until few are left. The last few are written under
+        // the lock, because later entries go to the new journal.
         let mut append = |since: Vec<Entry>| {
             let bytes = encoded(&since, next);
             journal.file.write_all(&bytes, next * ENTRY_BYTES as u64).map_err(io_error("write a journal"))?;
@@ -223,8 +231,9 @@ impl Store {
         let mut books = self.books.lock();
         append(take(&mut books))?;
         rfs::renameat(&self.root, JOURNAL_NEW, &self.root, JOURNAL).map_err(io_error("name a journal"))?;
-        // The old journal has no name now, and after a power cut the new one may have none either. Until that is
-        // certain, no journal is used, nothing can be erased, and a new one is written again.
+        // The old journal is now unlinked, and the rename could still be lost in a power failure. Until the
+        // rename is durable, no journal is used and nothing can be erased. If the sync fails, the journal is
+        // rewritten again.
         books.journal = None;
         self.sync_names().map_err(io_error("make a journal's name durable"))?;
         (books.journal, books.next, books.room, books.since) = (Some(journal), next, 0, None);

@@ -1,9 +1,10 @@
-//! Frees the space of erased blocks: moves the remaining blocks out of segments that are mostly dead, and removes
-//! these.
+//! Frees the space of erased blocks by moving the live blocks out of mostly dead segments, and removing those
+//! segments.
 //!
-//! Blocks are moved a few at a time. They are copied, the copies are made durable, the index is switched to them, and
-//! only then the originals are given up (BL-11). A crash in between leaves two copies, and the next opening keeps a
-//! good one. Damaged bytes are copied as they are, with the checksums that reveal them.
+//! Blocks are moved a few at a time. They are copied, the copies are made durable, the index is switched to
+//! the copies, and only then are the originals released (BL-11). A crash in between leaves two copies, and an
+//! intact one is kept when the disk is next opened. Damaged bytes are copied unchanged, together with the
+//! checksums that reveal the damage.
 
 use std::io;
 use std::sync::Arc;
@@ -23,16 +24,18 @@ use super::{Claim, Store, StoreError, io_error, segment_name};
 use crate::limits::{COMPACTION_BATCH_BYTES, COMPACTION_BYTES_PER_SECOND};
 
 impl Store {
-    /// Regular maintenance of the disk: a shorter journal, fewer dead bytes. Ends early if `stop` returns true.
+    /// Performs regular maintenance: shortens the journal and compacts segments. Ends early if `stop` returns
+    /// true.
     ///
     /// # Errors
-    /// Those of the disk; nothing is lost by them.
+    /// I/O errors of the disk. They cause no data loss.
     pub fn maintain(self: &Arc<Self>, stop: &dyn Fn() -> bool) -> Result<(), StoreError> {
         if self.is_read_only() {
             return Ok(());
         }
         let wanted = self.books.lock().wants_rewriting();
-        // Compaction works without this, and may make the room that it needs.
+        // Continue even if the rewrite fails: compaction does not depend on it, and may free the space that
+        // the rewrite needs.
         let rewritten = if wanted { self.rewrite_journal() } else { Ok(()) };
         let is_eager = self.is_full_or_idle()?;
         let sealed = [&self.small, &self.large].map(|lane| lane.seal_if_wasteful(self, is_eager));
@@ -57,7 +60,7 @@ impl Store {
     /// Empties and removes a sealed segment. Returns false if it did not finish.
     ///
     /// # Errors
-    /// Those of the disk.
+    /// I/O errors of the disk.
     pub fn compact(self: &Arc<Self>, number: u32, stop: &dyn Fn() -> bool) -> Result<bool, StoreError> {
         let live = || self.books.lock().index.segment(number).map_or(0, |used| used.live_blocks);
         if live() > 0 {
@@ -69,22 +72,23 @@ impl Store {
                     return Ok(false);
                 }
                 copied += self.move_blocks(&segment, batch)?;
-                // This is throttled, so that requests can use the disk.
+                // Throttle compaction, so that requests can use the disk.
                 let due = Duration::from_secs_f64(copied as f64 / COMPACTION_BYTES_PER_SECOND as f64);
                 while begun.elapsed() < due && !stop() {
                     std::thread::sleep(Duration::from_millis(10).min(due));
                 }
             }
-            // Otherwise the copies could take more space than the compaction frees.
+            // Release preallocated space, or the copies could take more space than the compaction frees.
             self.small.trim();
         }
         if live() > 0 {
-            // A block in it is being changed, or cannot be read. It is not tried again until more of it is dead.
+            // A block in the segment is being changed, or cannot be read. The segment is not tried again
+            // until more of it is dead.
             self.books.lock().index.stuck(number);
             return Ok(false);
         }
-        // The segment is removed before the journal forgets it. A segment that the journal does not know would be read
-        // at the next opening.
+        // Remove the segment before the journal records the removal. A segment that is not in the journal
+        // would be scanned when the disk is next opened.
         rfs::unlinkat(&self.segments, segment_name(number), AtFlags::empty())
             .map_err(io_error("remove a segment"))?;
         self.books.lock().removed(number);
@@ -93,9 +97,11 @@ impl Store {
         Ok(true)
     }
 
-    /// The live blocks of a sealed segment. It gets no new ones, so the lock can be given up between the steps of the search.
+    /// Returns the live blocks of a sealed segment. A sealed segment gets no new blocks, so the lock can be
+    /// released between the steps of the search.
     fn live_in(&self, number: u32) -> Vec<(BlockId, Location)> {
-        /// Reads and writes of the disk wait for one step: about a millisecond.
+        /// Number of index entries that are scanned in one step. Reads and writes of the disk wait for a
+        /// step, which takes about a millisecond.
         const STEP_BLOCKS: usize = 64 << 10;
         let mut live = Vec::new();
         let mut next = Some(BlockId(0));
@@ -110,7 +116,8 @@ impl Store {
         live
     }
 
-    /// The live blocks of a segment in the order of their places, in groups that are moved at once.
+    /// Returns the live blocks of a segment, sorted by offset and grouped into batches that are moved
+    /// together.
     fn batches(&self, number: u32) -> Vec<Vec<(BlockId, Location)>> {
         let mut live = self.live_in(number);
         live.sort_unstable_by_key(|(_, place)| place.offset);
@@ -136,7 +143,7 @@ impl Store {
         blocks: Vec<(BlockId, Location)>,
     ) -> Result<u64, StoreError> {
         self.load_neighbours(blocks.iter().map(|&(_, place)| place));
-        // Blocks that are being written again or erased are left for the next time.
+        // Blocks that are being rewritten or erased are left for the next compaction.
         let mut claims = Vec::new();
         let mut small = Vec::new();
         let mut bytes = 0;
@@ -171,12 +178,12 @@ impl Store {
         Ok(bytes)
     }
 
-    /// Logs a block that cannot be read. It stays where it is, and so does its segment.
+    /// Logs a block that cannot be read. The block stays in place, so its segment is not removed.
     fn cannot_move(&self, block: BlockId, error: &dyn std::fmt::Display) {
         tracing::warn!(path = %self.path().display(), %block, %error, "a block cannot be moved");
     }
 
-    /// Moves a large block. The inner result says whether it could be read.
+    /// Moves a large block. The inner result is an error if the block could not be read.
     fn move_large(
         self: &Arc<Self>,
         from: &Arc<Segment>,

@@ -1,8 +1,9 @@
-//! Long ranges of flash are written, and first read, past the page cache (ADR 0048).
+//! Direct I/O for long ranges on flash: writes and first reads bypass the page cache (ADR 0048).
 //!
-//! To fill the cache costs several times the CPU of the read itself, and a scan pushes out what is read often. So the first read of a range
-//! leaves only its last page there, as a mark. A read that finds this page goes through the cache.
-//! Whatever cannot be read here is read through the cache, too, which finds out why.
+//! Filling the cache costs several times as much CPU as the read itself, and a scan would evict frequently
+//! read data. The first read of a range therefore caches only its last page, as a marker. A read that finds
+//! this page goes through the cache. If a direct read fails, the range is read through the cache too, and
+//! that read reports the error.
 
 use std::io::{self, IoSliceMut};
 use std::os::fd::OwnedFd;
@@ -18,7 +19,7 @@ use super::segment::Segment;
 use super::{DiskFile, Store};
 
 const PAGE: usize = PAGE_BYTES as usize;
-/// What is written at once. It stays in the cache of the processor.
+/// Size of one direct write, small enough to stay in the CPU cache.
 const WRITE_BYTES: usize = 1 << 20;
 
 /// A segment that is open with `O_DIRECT`, for one read of a range.
@@ -26,9 +27,10 @@ const WRITE_BYTES: usize = 1 << 20;
 pub(super) struct Direct(OwnedFd);
 
 impl Direct {
-    /// `last_byte`: the place of the range's last byte in the segment. `None`: read it through the cache.
+    /// Opens the segment for a direct read of a range whose last byte is at offset `last_byte`. Returns
+    /// `None` if the range should be read through the page cache.
     pub fn open(store: &Store, segment: &Segment, last_byte: u64) -> Option<Direct> {
-        // A spinning disk needs the kernel's long requests more than it needs the CPU.
+        // On a hard disk, the kernel's long requests matter more than the CPU savings.
         if store.identity().storage_class != CLASS_FLASH {
             return None;
         }
@@ -51,28 +53,31 @@ impl Direct {
         if read.len() < length {
             return None;
         }
-        // SAFETY: `skipped` bytes were set before, and the kernel has filled the next `length`. The safe ways would clear the buffer first,
-        // or read into all of its capacity, which is not whole pages.
+        // SAFETY: the first `skipped` bytes were initialized before, and the kernel has filled the next
+        // `length`. The safe alternatives would zero the buffer first, or read into its whole capacity, which
+        // is not a multiple of the page size.
         unsafe { bytes.set_len(skipped + length) };
         Some(Bytes::from(bytes).slice(skipped..))
     }
 }
 
-/// Writes the bytes of one block in order. They are durable only after a sync of their segment, as others are.
+/// Writes the bytes of one block sequentially with `O_DIRECT`. Like buffered writes, they are durable only
+/// after the segment is synced.
 #[derive(Debug)]
 pub(super) struct DirectWriter {
     file: DiskFile,
     buffer: Vec<u8>,
-    /// The bytes in `buffer` before its first page.
+    /// Number of padding bytes in `buffer` before its first page boundary.
     skipped: usize,
-    /// The place of that page in the segment.
+    /// The offset in the segment at which the buffered data is written.
     at: u64,
 }
 
 impl DirectWriter {
-    /// `None`: write it through the cache.
+    /// Opens the segment for direct writes of one block. Returns `None` if the block should be written
+    /// through the page cache.
     pub fn open(store: &Store, segment: &Segment, place: Location) -> Option<DirectWriter> {
-        // A larger page of the cache would have bytes of both kinds of writes.
+        // With a larger page size, one cached page could contain bytes from both direct and buffered writes.
         if store.identity().storage_class != CLASS_FLASH || rustix::param::page_size() != PAGE {
             return None;
         }
@@ -81,7 +86,7 @@ impl DirectWriter {
         Some(DirectWriter { file, skipped: buffer.len(), buffer, at: place.extent().data_at.into() })
     }
 
-    /// `cached` is the same segment, opened in the usual way.
+    /// Appends `bytes` to the block. `cached` is the same segment, opened without `O_DIRECT`.
     pub fn write(&mut self, cached: &DiskFile, mut bytes: &[u8]) -> io::Result<()> {
         let full = self.skipped + WRITE_BYTES;
         while !bytes.is_empty() {
@@ -95,13 +100,15 @@ impl DirectWriter {
         Ok(())
     }
 
-    /// Writes what is buffered. A part of a page goes through the cache, since the next record shares that page.
+    /// Writes the buffered data. A partial last page goes through the cache, because the next record shares
+    /// that page.
     pub fn flush(&mut self, cached: &DiskFile) -> io::Result<()> {
         let bytes = &self.buffer[self.skipped..];
         let whole = bytes.len() - bytes.len() % PAGE;
         let written = match self.file.write_all(&bytes[..whole], self.at) {
             Ok(()) => whole,
-            // The file system takes the flag but no such writes, or needs a wider alignment.
+            // The file system accepts `O_DIRECT` but does not support direct writes, or needs a larger
+            // alignment.
             Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::INVAL | Errno::OPNOTSUPP)) => 0,
             Err(error) => return Err(error),
         };
@@ -119,7 +126,7 @@ fn open(store: &Store, segment: &Segment, access: OFlags) -> Option<OwnedFd> {
     rfs::openat(&store.segments, segment.file.name(), flags, Mode::empty()).ok()
 }
 
-/// A buffer that is filled up to the start of a page, and has room for `length` bytes more.
+/// Returns a buffer that is padded up to a page boundary, and has capacity for `length` more bytes.
 fn aligned(length: usize) -> Vec<u8> {
     let mut bytes = Vec::<u8>::with_capacity(length + PAGE);
     bytes.resize(bytes.as_ptr().addr().wrapping_neg() % PAGE, 0);

@@ -1,4 +1,5 @@
-//! The store shows the state of its disk in two ways: it keeps a change counter (BL-15), and it makes trial writes (BL-16).
+//! Two ways in which the store reveals the state of its disk: a change counter (BL-15) and trial writes
+//! (BL-16).
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -12,9 +13,9 @@ use rustix::io::Errno;
 
 use super::{Store, StoreError, io_error};
 
-/// The name of the counter's file in the disk's folder.
+/// File name of the counter in the disk's directory.
 const COUNTER: &str = "counter";
-/// The name of the trial file, in the folder of the segments.
+/// File name for trial writes, in the directory of the segments.
 const PROBE: &str = "probe";
 const PROBE_BYTES: usize = 4096;
 
@@ -22,17 +23,18 @@ const PROBE_BYTES: usize = 4096;
 pub(super) struct Counter {
     opening: u64,
     at_opening: u64,
-    /// The value that is durable.
+    /// The counter value that is durable on the disk.
     value: AtomicU64,
-    /// The changes of blocks since the opening, and how many of them the value covers.
+    /// Number of changes to blocks since the disk was opened. `saved_changes` is how many of them `value`
+    /// covers.
     changes: AtomicU64,
     saved_changes: AtomicU64,
-    /// Locked while the value is saved. True once the name of the file is durable.
+    /// Whether the counter file's directory entry is durable. This lock is held while the value is saved.
     has_name: Mutex<bool>,
 }
 
 impl Counter {
-    /// Reads the counter of the disk in the folder `root`. A disk that has none yet begins with 0.
+    /// Reads the counter of the disk in the directory `root`. A disk without a counter starts at 0.
     pub(super) fn read(root: &OwnedFd) -> Result<Counter, Errno> {
         let mut bytes = [0; COUNTER_BYTES];
         let value = match rfs::openat(root, COUNTER, OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty()) {
@@ -54,7 +56,8 @@ impl Counter {
 }
 
 impl Store {
-    /// The counter for a heartbeat. A borrowed disk has none, because its owner changes it.
+    /// Returns the counter to report in a heartbeat. A borrowed disk reports none, because its owner changes
+    /// the counter.
     pub(crate) fn counter(&self) -> Option<pb::DiskCounter> {
         let Counter { opening, at_opening, value, .. } = &self.counter;
         let value = value.load(Ordering::Acquire);
@@ -65,8 +68,8 @@ impl Store {
         })
     }
 
-    /// Sets the counter back to 0 on a disk that has lost blocks, so that the registry treats it as an older copy and has it checked. Call
-    /// this before the journal forgets the blocks.
+    /// Sets the counter back to 0 on a disk that has lost blocks, so that the registry treats it as an older
+    /// copy and has it checked. Call this before the journal forgets the blocks.
     pub(super) fn reset_counter(&mut self) {
         self.counter.at_opening = 0;
         *self.counter.value.get_mut() = 0;
@@ -77,8 +80,9 @@ impl Store {
         }
     }
 
-    /// Schedules a rise of a counter that is still 0, as on a disk of an earlier release, so that the registry can notice a later reset.
-    /// Call this only after the registry has accepted the 0, which may be the only evidence of lost blocks.
+    /// Schedules an increment of a counter that is still 0, as on a disk from an earlier release, so that the
+    /// registry can notice a later reset. Call this only after the registry has accepted the 0, which may be
+    /// the only evidence of lost blocks.
     pub(crate) fn start_counter(&self) {
         let is_unchanged = self.counter.changes.load(Ordering::Acquire) == 0;
         if self.counter.at_opening == 0 && is_unchanged && !self.read_only && self.totals().blocks > 0 {
@@ -86,7 +90,7 @@ impl Store {
         }
     }
 
-    /// Notes that a request has written or erased blocks.
+    /// Records that a request has written or erased blocks.
     pub(crate) fn note_change(&self) {
         self.counter.changes.fetch_add(1, Ordering::AcqRel);
     }
@@ -95,10 +99,10 @@ impl Store {
         self.counter.changes.load(Ordering::Acquire) != self.counter.saved_changes.load(Ordering::Acquire)
     }
 
-    /// Raises the counter durably. It does nothing while another thread does the same.
+    /// Increments the counter durably. Does nothing if another thread is already incrementing it.
     pub(crate) fn raise_counter(&self) -> Result<(), StoreError> {
         let Some(mut has_name) = self.counter.has_name.try_lock() else { return Ok(()) };
-        // A failure is not repeated until the next change.
+        // Mark the changes as saved first, so that a failed write is not retried until the next change.
         self.counter.saved_changes.store(self.counter.changes.load(Ordering::Acquire), Ordering::Release);
         let value = counter::next(self.counter.value.load(Ordering::Acquire), eggs_daemon::clock::wall());
         self.write_durably(&self.root, COUNTER, &counter::encode(value))?;
@@ -110,7 +114,7 @@ impl Store {
         Ok(())
     }
 
-    /// Whether a new file can be written and synced. A full disk passes, since it has not failed.
+    /// Returns whether a new file can be written and synced. A full disk passes, because it has not failed.
     pub(crate) fn passes_probe(&self) -> bool {
         let written = self.write_durably(&self.segments, PROBE, &[0xa5; PROBE_BYTES]);
         let _ = rfs::unlinkat(&self.segments, PROBE, AtFlags::empty());
@@ -126,7 +130,8 @@ impl Store {
         file.sync().map_err(io_error("make a file durable"))
     }
 
-    /// Whether the file system has stopped taking writes after an error, although it is still mounted for writing.
+    /// Returns whether the file system has stopped accepting writes after an error, although it is still
+    /// mounted read-write.
     pub(crate) fn has_stopped_writing(&self) -> bool {
         !self.options.is_borrowed && !is_mounted_read_only(&self.root) && rejects_writes(&self.root)
     }
@@ -136,16 +141,18 @@ fn is_mounted_read_only(root: &OwnedFd) -> bool {
     rfs::fstatvfs(root).is_ok_and(|stat| stat.f_flag.contains(rfs::StatVfsMountFlags::RDONLY))
 }
 
-/// Whether the file system of the disk in the folder `root` takes no writes. Since Linux 6.12, ext4 does not say that in its flags after an
-/// error. So this also opens a file for writing, which does not wake the drive.
+/// Returns whether the file system of the disk at `root` rejects writes. Since Linux 6.12, ext4 does not show
+/// this in its mount flags after an error. So this function also opens a file for writing, which does not
+/// spin up the drive.
 pub(super) fn rejects_writes(root: &OwnedFd) -> bool {
     let flags = OFlags::WRONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     is_mounted_read_only(root)
         || rfs::openat(root, IDENTITY_FILE, flags, Mode::empty()).err() == Some(Errno::ROFS)
 }
 
-/// Whether creating a file in the folder `segments` fails because the file system is read-only. On some kernels, such as Debian 12's 6.1,
-/// only a real change shows that ext4 has stopped writing. This wakes a working drive, so it is not for periodic checks of one.
+/// Returns whether creating a file in the directory `segments` fails because the file system is read-only. On
+/// some kernels, such as Debian 12's 6.1, only a real change shows that ext4 has stopped writing. This spins
+/// up a healthy drive, so do not use it for periodic checks of healthy drives.
 pub(super) fn rejects_new_file(segments: &OwnedFd) -> bool {
     let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let created = rfs::openat(segments, PROBE, flags, Mode::from_raw_mode(0o600));

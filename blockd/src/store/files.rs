@@ -1,4 +1,5 @@
-//! A file of a disk, with reads and writes at positions that are complete or fail, and with faults for tests.
+//! A file on a disk, with positional reads and writes that either complete or fail, and with fault injection
+//! for tests.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -15,7 +16,7 @@ use rustix::buffer::spare_capacity;
 use rustix::fs::{self as rfs, FallocateFlags};
 use rustix::io::{Errno, retry_on_intr};
 
-/// What can be made to fail.
+/// A file operation into which a fault can be injected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Doing {
     Read,
@@ -24,17 +25,17 @@ pub enum Doing {
     Allocate,
 }
 
-/// A fault of a disk, as tests order it.
+/// A disk fault that a test injects.
 #[derive(Debug, Clone)]
 pub struct Fault {
     pub on: Doing,
-    /// Part of the names of the files it concerns.
+    /// The fault applies to files whose names contain this string.
     pub file: &'static str,
-    /// The operation takes this long, unless [`Faults::clear`] ends the wait, …
+    /// How long the operation is delayed, unless [`Faults::clear`] ends the wait.
     pub delay: Duration,
-    /// … and then fails like this, if at all.
+    /// The error, if any, with which the operation fails after the delay.
     pub error: Option<Errno>,
-    /// How often it happens.
+    /// Number of times that the fault occurs.
     pub times: u32,
 }
 
@@ -50,13 +51,13 @@ impl Faults {
         *self.set.lock() = faults;
     }
 
-    /// Removes all faults, and lets the operations go on that they delay.
+    /// Removes all faults, and resumes the operations that they are delaying.
     pub fn clear(&self) {
         self.set(Vec::new());
         self.cleared.notify_all();
     }
 
-    /// Whether some of them have not happened yet.
+    /// Returns whether any injected fault has yet to occur.
     pub fn are_left(&self) -> bool {
         self.set.lock().iter().any(|fault| fault.times > 0)
     }
@@ -76,18 +77,18 @@ impl Faults {
     }
 }
 
-/// The writes and syncs of a disk that are under way.
+/// Tracks the writes and syncs that are in progress on a disk.
 #[derive(Debug, Default)]
 pub struct Underway {
     begun: Mutex<BTreeSet<(Instant, u64)>>,
     next: AtomicU64,
-    /// When the last one ended. `latency` has the busy time until then.
+    /// The time at which the last write or sync ended. `latency` includes the busy time until then.
     ended_at: Mutex<Option<Instant>>,
     pub latency: Mutex<WriteLatency>,
 }
 
 impl Underway {
-    /// How long the oldest write or sync has been running. Zero if none is under way.
+    /// Returns how long the oldest write or sync has been running, or zero if none is in progress.
     pub fn oldest(&self) -> Duration {
         self.begun.lock().first().map_or(Duration::ZERO, |(since, _)| since.elapsed())
     }
@@ -105,7 +106,7 @@ impl Underway {
     }
 }
 
-/// An open file.
+/// An open file on a disk.
 #[derive(Debug)]
 pub struct DiskFile {
     file: File,
@@ -121,7 +122,7 @@ impl AsFd for DiskFile {
 }
 
 impl DiskFile {
-    /// A file of the disk whose writes and syncs `underway` counts.
+    /// Wraps a file of the disk. Its writes and syncs are tracked in `underway`.
     pub fn new(fd: OwnedFd, name: String, underway: Arc<Underway>, faults: Option<Arc<Faults>>) -> DiskFile {
         DiskFile { file: fd.into(), name, underway, faults }
     }
@@ -134,19 +135,19 @@ impl DiskFile {
         self.faults.as_ref().map_or(Ok(()), |faults| faults.meet(doing, &self.name))
     }
 
-    /// Fills `bytes` from `at`.
+    /// Fills `bytes` from offset `at`.
     ///
     /// # Errors
-    /// `UnexpectedEof` when the file ends before, or the disk's.
+    /// `UnexpectedEof` if the file is too short, or an I/O error of the disk.
     pub fn read_exact(&self, bytes: &mut [u8], at: u64) -> io::Result<()> {
         self.meet(Doing::Read)?;
         self.file.read_exact_at(bytes, at)
     }
 
-    /// Exactly `length` bytes from `at`, without first filling them with zeros.
+    /// Reads exactly `length` bytes from offset `at`, without zeroing the buffer first.
     ///
     /// # Errors
-    /// As [`DiskFile::read_exact`].
+    /// Same as [`DiskFile::read_exact`].
     pub fn read(&self, at: u64, length: usize) -> io::Result<Vec<u8>> {
         self.meet(Doing::Read)?;
         let mut bytes = Vec::with_capacity(length);
@@ -157,13 +158,15 @@ impl DiskFile {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
         }
-        // An allocator may have given more room than was asked for.
+        // The allocator may have provided more capacity than was requested.
         bytes.truncate(length);
         Ok(bytes)
     }
 
+    /// Writes all of `bytes` at offset `at`.
+    ///
     /// # Errors
-    /// The disk's; a part may be written then.
+    /// I/O errors of the disk. Some of the bytes may have been written.
     pub fn write_all(&self, bytes: &[u8], at: u64) -> io::Result<()> {
         self.underway.latency.lock().wrote(bytes.len() as u64);
         self.underway.during(|| {
@@ -172,19 +175,21 @@ impl DiskFile {
         })
     }
 
-    /// Has the kernel begin to write a range to the disk. This promises nothing, and leaves its errors to [`DiskFile::sync`].
-    /// It must not wait for the write: a flag `WAIT` would consume the error, and the sync would succeed.
+    /// Asks the kernel to start writing a range to the disk. This guarantees nothing, and leaves errors to be
+    /// reported by [`DiskFile::sync`]. It must not wait for the write: a `WAIT` flag would consume the error,
+    /// and the sync would then succeed.
     pub fn start_writeback(&self, at: u32, length: u32) {
         let file = self.file.as_raw_fd();
         let flags = libc::SYNC_FILE_RANGE_WRITE;
-        // SAFETY: the call takes no pointers. rustix lacks it.
+        // SAFETY: the call takes no pointers. rustix does not provide it.
         self.underway.during(|| unsafe { libc::sync_file_range(file, at.into(), length.into(), flags) });
     }
 
-    /// Makes what was written durable, and the length that goes with it.
+    /// Makes the written data and the corresponding file length durable.
     ///
     /// # Errors
-    /// The disk's. What was not durable before may be lost then, whatever a later call says.
+    /// I/O errors of the disk. After an error, data that was not yet durable may be lost, even if a later
+    /// call succeeds.
     pub fn sync(&self) -> io::Result<()> {
         let synced = self.underway.during(|| {
             self.meet(Doing::Sync)?;
@@ -194,10 +199,11 @@ impl DiskFile {
         synced
     }
 
-    /// Allocates room, also after its end if the length should stay.
+    /// Allocates space for a range. With `keep_length`, space beyond the end of the file is allocated without
+    /// changing the file's length.
     ///
     /// # Errors
-    /// No space. If the file system cannot do this, that is no error.
+    /// Fails only if there is no space. A file system that does not support allocation causes no error.
     pub fn allocate(&self, at: u64, length: u64, keep_length: bool) -> io::Result<()> {
         self.meet(Doing::Allocate)?;
         let flags = if keep_length { FallocateFlags::KEEP_SIZE } else { FallocateFlags::empty() };
@@ -208,41 +214,46 @@ impl DiskFile {
         }
     }
 
-    /// Frees room inside the file. Returns whether the file system can do that.
+    /// Frees a range of the file by punching a hole. Returns whether the file system could do so.
     pub fn punch(&self, at: u64, length: u64) -> bool {
         let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
         rfs::fallocate(&self.file, flags, at, length).is_ok()
     }
 
+    /// Sets the length of the file.
+    ///
     /// # Errors
-    /// The disk's.
+    /// I/O errors of the disk.
     pub fn truncate(&self, length: u64) -> io::Result<()> {
         Ok(rfs::ftruncate(&self.file, length)?)
     }
 
-    /// Frees the space after the end of a file of this length. XFS allocates up to as much again as a growing file has.
+    /// Frees the space beyond the end of the file, whose length is `length`. XFS speculatively allocates up
+    /// to twice the size of a growing file.
     pub fn trim(&self, length: u64) {
-        // A failure only delays the freeing.
+        // A failure only delays freeing the space.
         let _ = self.truncate(length);
     }
 
-    /// The length of the file, and the room that it takes on the disk.
+    /// Returns the length of the file, and the space that it occupies on the disk.
     ///
     /// # Errors
-    /// Those of the disk.
+    /// I/O errors of the disk.
     pub fn lengths(&self) -> io::Result<(u64, u64)> {
         let stat = rfs::fstat(&self.file)?;
         Ok((stat.st_size as u64, stat.st_blocks as u64 * 512))
     }
 
-    /// Whether all of a range is in the page cache. Unlike a read with `RWF_NOWAIT`, this does not make the disk seek.
+    /// Returns whether the whole range is in the page cache. Unlike a read with `RWF_NOWAIT`, this does not
+    /// make the disk seek.
     pub fn is_cached(&self, range: std::ops::Range<u64>) -> bool {
         use rustix::mm::{MapFlags, ProtFlags, mmap, munmap};
         let page = rustix::param::page_size();
         let start = range.start - range.start % page as u64;
         let length = (range.end - start) as usize;
         let mut pages = vec![0_u8; length.div_ceil(page)];
-        // SAFETY: the mapping is new, is never touched, and ends here. `pages` has a byte for each of its pages. rustix lacks `mincore`.
+        // SAFETY: the mapping is new, is never touched, and ends here. `pages` has a byte for each of its
+        // pages. rustix lacks `mincore`.
         unsafe {
             let mapped =
                 mmap(std::ptr::null_mut(), length, ProtFlags::empty(), MapFlags::SHARED, &self.file, start);
@@ -255,7 +266,7 @@ impl DiskFile {
 
     /// Tells the kernel how a range will be used.
     pub fn advise(&self, at: u64, length: u64, advice: rfs::Advice) {
-        // The kernel may refuse the advice.
+        // The kernel may reject the advice, which is harmless.
         let _ = rfs::fadvise(&self.file, at, std::num::NonZeroU64::new(length), advice);
     }
 }

@@ -1,4 +1,4 @@
-//! Finds out what a folder is, makes it a disk, or gives it to another cluster.
+//! Inspects a directory, formats it as a disk, or transfers the disk to another cluster.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -14,7 +14,7 @@ use rustix::io::Errno;
 use super::SEGMENTS;
 use super::backups::BACKUP;
 
-/// Why a folder cannot be used as a disk. Nothing in it was changed.
+/// The reason why a directory cannot be used as a disk. The directory was not modified.
 #[derive(Debug, thiserror::Error)]
 #[error("disk {}: {problem}", path.display())]
 pub struct OpenError {
@@ -50,7 +50,8 @@ impl OpenProblem {
         move |errno| OpenProblem::Io { what, source: errno.into() }
     }
 
-    /// Whether the process or the machine lacks something, so that the disk is not to blame.
+    /// Returns whether the process or the machine has run out of a resource, so that the disk is not the
+    /// cause.
     pub fn is_shortage(&self) -> bool {
         match self {
             OpenProblem::Io { source, .. } => Errno::from_io_error(source).is_some_and(super::is_shortage),
@@ -58,8 +59,8 @@ impl OpenProblem {
         }
     }
 
-    /// Whether a known disk is lost and may come back. Then the process runs without it, even if it has no other. All
-    /// other problems need people.
+    /// Returns whether the problem means that a known disk is lost and may come back. The process then runs
+    /// without the disk, even if it has no other. All other problems need an administrator.
     pub fn is_loss(&self) -> bool {
         matches!(
             self,
@@ -73,21 +74,21 @@ impl OpenProblem {
     }
 }
 
-/// What there is at a path.
+/// The result of inspecting a disk path.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Contents {
     Absent,
-    /// Nothing, or the remains of an interrupted formatting.
+    /// The directory is empty, or contains only the remains of an interrupted format.
     Empty,
     Disk(Identity),
 }
 
 pub(super) const DIRECTORY: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
 
-/// Finds out what there is at `path`. Changes nothing.
+/// Determines whether `path` is missing, empty or a disk. Changes nothing.
 ///
 /// # Errors
-/// Why it cannot be used.
+/// The reason why the path cannot be used.
 pub fn inspect(path: &Path) -> Result<Contents, OpenError> {
     let problem = |problem| OpenError { path: path.to_owned(), problem };
     let root = match rfs::open(path, DIRECTORY, Mode::empty()) {
@@ -109,13 +110,14 @@ pub(crate) fn open_root(path: &Path) -> Result<OwnedFd, OpenProblem> {
     })
 }
 
-/// `None` if there is no disk at `path`, or it cannot be read.
+/// Returns the identity and the owner of the disk at `path`, or `None` if there is no disk or it cannot be
+/// read.
 pub(crate) fn owned_identity(path: &Path) -> Option<(Identity, Owner)> {
     let (identity, owner, _) = identity(&open_root(path).ok()?).ok()?;
     Some((identity, owner))
 }
 
-/// Refuses a disk of another cluster (BL-7, BK-5).
+/// Rejects a disk of another cluster (BL-7, BK-5).
 pub(crate) fn check_owner(owner: Owner, ours: ClusterId) -> Result<(), OpenProblem> {
     if owner.cluster == ours {
         Ok(())
@@ -126,10 +128,10 @@ pub(crate) fn check_owner(owner: Owner, ours: ClusterId) -> Result<(), OpenProbl
     }
 }
 
-/// Makes the empty or missing folder at `path` a disk (BL-6). If this is interrupted, it can be repeated.
+/// Formats the empty or missing directory at `path` as a disk (BL-6). An interrupted call can be repeated.
 ///
 /// # Errors
-/// What is in the way. A folder that is not empty stays as it is.
+/// The reason why the directory cannot be formatted. A directory that is not empty is left unchanged.
 pub fn format(path: &Path, identity: &Identity) -> Result<(), OpenError> {
     let problem = |problem| OpenError { path: path.to_owned(), problem };
     let encoded = identity.encode().map_err(|error| problem(error.into()))?;
@@ -144,7 +146,7 @@ pub fn format(path: &Path, identity: &Identity) -> Result<(), OpenError> {
         .map_err(|source| problem(OpenProblem::Io { what: "format the directory", source }))
 }
 
-/// Writes a new disk. The identity gets its name last, when everything else is there.
+/// Writes the files of a new disk. The identity file is renamed into place last, when everything else exists.
 fn write_new(root: &OwnedFd, identity: &[u8]) -> io::Result<()> {
     let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::TRUNC | OFlags::CLOEXEC;
     let file = rfs::openat(root, IDENTITY_FILE_NEW, flags, Mode::from_raw_mode(0o600))?;
@@ -172,7 +174,7 @@ pub(crate) fn replace_identity(root: &OwnedFd, identity: &[u8]) -> Result<(), Op
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
         let file = rfs::openat(root, IDENTITY_FILE_NEW, flags, Mode::from_raw_mode(0o600))?;
         let mut file = std::fs::File::from(file);
-        // Root may restore disks that the user of the services must read afterwards.
+        // Keep the file's owner, because root may restore disks that the services' user must read afterwards.
         if file.metadata()?.uid() != old.st_uid {
             std::os::unix::fs::fchown(&file, Some(old.st_uid), Some(old.st_gid))?;
         }
@@ -189,7 +191,8 @@ pub(crate) fn replace_identity(root: &OwnedFd, identity: &[u8]) -> Result<(), Op
     replaced.map_err(|source| OpenProblem::Io { what: "replace its identity file", source })
 }
 
-/// For a disk without a free block. The file first gets its new length, with zeros that readers ignore. Then one sector changes.
+/// Overwrites the identity file in place, for a disk that has no free block. The file is first extended to
+/// its new length, with zeros that readers ignore. The write then changes a single sector.
 fn overwrite_identity(root: &OwnedFd, identity: &[u8]) -> io::Result<()> {
     let _ = rfs::unlinkat(root, IDENTITY_FILE_NEW, AtFlags::empty());
     let flags = OFlags::WRONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
@@ -200,10 +203,11 @@ fn overwrite_identity(root: &OwnedFd, identity: &[u8]) -> io::Result<()> {
     file.sync_all()
 }
 
-/// Makes the name of the folder durable, and those of the folders that were made with it.
+/// Syncs the parent directories, to make the disk's directory and the directories that were created with it
+/// durable.
 fn parents_durable(path: &Path) -> io::Result<()> {
     for parent in std::path::absolute(path)?.ancestors().skip(1).take(2) {
-        // If we may not read the folder above, we have not made it.
+        // A parent that we cannot read was not created by us.
         if let Ok(parent) = std::fs::File::open(parent) {
             parent.sync_all()?;
         }
@@ -211,7 +215,8 @@ fn parents_durable(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Locks the folder itself, so that only one process uses the disk. The lock needs no file, and ends with the process.
+/// Locks the directory itself, so that only one process uses the disk. This needs no lock file, and the lock
+/// is released when the process exits.
 pub(crate) fn lock(root: &OwnedFd) -> Result<(), OpenProblem> {
     match rfs::flock(root, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => Ok(()),
@@ -220,7 +225,7 @@ pub(crate) fn lock(root: &OwnedFd) -> Result<(), OpenProblem> {
     }
 }
 
-/// What the identity file says, and its bytes.
+/// Reads the identity file, and returns the identity, the owner and the raw bytes.
 pub(crate) fn identity(root: &OwnedFd) -> Result<(Identity, Owner, Vec<u8>), OpenProblem> {
     let bytes = match read_identity(root) {
         Ok(bytes) => bytes,
@@ -231,10 +236,12 @@ pub(crate) fn identity(root: &OwnedFd) -> Result<(Identity, Owner, Vec<u8>), Ope
     Ok((identity, owner, bytes))
 }
 
-/// The bytes of the identity file. If that is too long, they are longer than any identity.
+/// Reads the bytes of the identity file. An oversized file is truncated to a length that exceeds any valid
+/// identity.
 pub(super) fn read_identity(root: &OwnedFd) -> Result<Vec<u8>, Errno> {
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-    // Every check reads this file, and a new access time would wake the drive. Only its owner may prevent that.
+    // Every check reads this file, and updating its access time would spin up the drive. Only the file's
+    // owner may use `O_NOATIME`.
     let file = match rfs::openat(root, IDENTITY_FILE, flags | OFlags::NOATIME, Mode::empty()) {
         Err(Errno::PERM) => rfs::openat(root, IDENTITY_FILE, flags, Mode::empty())?,
         opened => opened?,
@@ -253,8 +260,8 @@ pub(super) fn read_identity(root: &OwnedFd) -> Result<Vec<u8>, Errno> {
     Ok(bytes)
 }
 
-/// Checks that a folder may be formatted: it has nothing but files of mkfs or of an interrupted formatting. Backups are
-/// never formatted away, also if the rest of their disk is gone.
+/// Checks that a directory may be formatted: it contains only files left by mkfs or by an interrupted format.
+/// A directory with backups is never formatted, even if the rest of its disk is missing.
 fn check_blank(root: &OwnedFd) -> Result<(), OpenProblem> {
     let unreadable = |error| OpenProblem::io("read the directory")(error);
     for entry in Dir::read_from(root).map_err(unreadable)? {

@@ -1,4 +1,4 @@
-//! Blocks that are being written: one that streams, or several complete ones.
+//! Writes blocks to a disk: either one streamed block, or a batch of complete blocks.
 
 use std::sync::Arc;
 
@@ -11,19 +11,20 @@ use super::direct::DirectWriter;
 use super::segment::{Hold, Segment, WHOLE_BYTES_MAX, Whole};
 use super::{Claim, Promise, Store, StoreError, io_error};
 
-/// The disk begins to write a block in steps of this size while the rest arrives. Otherwise it would idle until the sync, and the writer
-/// during it. The steps are aligned in the file, so that no page or large folio is written twice.
+/// Step size in which writeback of a block is started while the rest is still arriving. Otherwise the disk
+/// would idle until the sync, and the writer would idle during the sync. The steps are aligned in the file,
+/// so that no page or large folio is written twice.
 const WRITEBACK_BYTES: u32 = 2 << 20;
 
-/// How an accepted write continues.
+/// The result of beginning an accepted write.
 #[derive(Debug)]
 pub enum Begun {
-    /// The block is stored already, complete and durable. This is its proof again.
+    /// The block is already stored, complete and durable. Holds the write proof to return again.
     Stored(mac::Mac),
     Arriving(Box<Incoming>),
 }
 
-/// A block whose bytes are arriving. If it is dropped before [`Incoming::finish`], nothing stays.
+/// A block whose bytes are arriving. If it is dropped before [`Incoming::finish`], nothing is stored.
 #[derive(Debug)]
 pub struct Incoming {
     store: Arc<Store>,
@@ -37,11 +38,11 @@ pub struct Incoming {
 enum Coming {
     /// A small block is gathered in memory, and written together with others when it is complete.
     Gathered(Vec<u8>, Promise),
-    /// The pieces of a large block are written to its place at once.
+    /// The pieces of a large block are written to their final location as they arrive.
     Streamed(Streamed),
 }
 
-/// A record with a place, but without its bytes yet.
+/// A record whose location is reserved, but whose bytes are still being written.
 #[derive(Debug)]
 pub(super) struct Streamed {
     store: Arc<Store>,
@@ -63,8 +64,8 @@ impl Store {
     /// Begins an accepted write.
     ///
     /// # Errors
-    /// `Busy` while the same block is being written or erased, `NoSpace`, `WrongCrc` if the block is stored with other
-    /// contents (BL-4), or those of the disk.
+    /// `Busy` while the same block is being written or erased, `NoSpace`, `WrongCrc` if the block is stored
+    /// with different contents (BL-4), or an I/O error of the disk.
     pub fn begin(self: &Arc<Self>, admission: WriteAdmission) -> Result<Begun, StoreError> {
         let claim = Claim::take(self, admission.block)?;
         if self.stored(&admission)? {
@@ -74,7 +75,7 @@ impl Store {
         let coming = if admission.size <= WHOLE_BYTES_MAX {
             Coming::Gathered(Vec::with_capacity(admission.size as usize), promise)
         } else {
-            // The room is allocated, so the promise of room has been kept.
+            // This allocates the space, so the reservation is no longer needed.
             Coming::Streamed(Streamed::begin(self, record_of(&admission))?)
         };
         Ok(Begun::Arriving(Box::new(Incoming {
@@ -86,8 +87,8 @@ impl Store {
         })))
     }
 
-    /// Whether the block is stored already, since a repeated write has no effect (BL-1). The stored block must still be
-    /// readable. A damaged one is written again, and the new one takes its place.
+    /// Returns whether the block is already stored, in which case a repeated write has no effect (BL-1). The
+    /// stored block must still be readable. A damaged block is written again, and the new copy replaces it.
     fn stored(&self, admission: &WriteAdmission) -> Result<bool, StoreError> {
         let block = match self.read(admission.block) {
             Ok(block) => block,
@@ -105,8 +106,8 @@ impl Store {
         }
     }
 
-    /// Writes complete blocks with one sync (BL-1, BL-2). Returns the proofs in order; each block succeeds or fails by
-    /// itself.
+    /// Writes complete blocks with one sync (BL-1, BL-2). Returns the proofs in order. Each block succeeds or
+    /// fails independently.
     pub fn write_many(self: &Arc<Self>, blocks: Vec<Wanted>) -> Vec<Result<mac::Mac, StoreError>> {
         let mut results: Vec<Result<mac::Mac, StoreError>> = Vec::with_capacity(blocks.len());
         let mut claims = Vec::new();
@@ -133,7 +134,7 @@ impl Store {
         results
     }
 
-    /// Returns `None` if it is stored already.
+    /// Claims a block and computes its page checksums. Returns `None` if the block is already stored.
     fn want(
         self: &Arc<Self>,
         admission: &WriteAdmission,
@@ -165,8 +166,9 @@ impl Store {
         Ok(())
     }
 
-    /// Makes appended blocks durable. If that fails, the next opening must not take them for durable ones just because
-    /// they can be read from memory. So they are erased, as far as that is possible now.
+    /// Makes appended blocks durable. If the sync fails, the blocks are erased as far as possible. Otherwise
+    /// reopening the disk could mistake them for durable blocks, because they can still be read from the page
+    /// cache.
     pub(super) fn sync_whole(
         &self,
         segment: &Segment,
@@ -179,8 +181,8 @@ impl Store {
         result
     }
 
-    /// Records that blocks are durable at their places, and gives up the copies that they replace. These keep their
-    /// bytes for present readers, and are removed with their segment.
+    /// Records that blocks are durable at their locations, and marks the copies that they replace as erased.
+    /// The old copies keep their bytes for current readers, and are removed with their segment.
     pub(super) fn placed(&self, placed: &[(BlockId, Location)]) {
         let before = self.books.lock().put(placed);
         for (&(block, _), before) in placed.iter().zip(before) {
@@ -197,7 +199,7 @@ fn record_of(admission: &WriteAdmission) -> Record {
     Record::block(admission.block, admission.size, admission.crc)
 }
 
-/// The same error for another block of the batch.
+/// Clones an error, to report it for another block of the batch.
 pub(super) fn same(error: &StoreError) -> StoreError {
     match error {
         StoreError::Refused(error) => StoreError::Refused(*error),
@@ -216,7 +218,8 @@ impl Incoming {
     /// Adds the next piece of the block.
     ///
     /// # Errors
-    /// As [`Receiving::push`], or those of the disk. Then the write has failed, and this must be dropped.
+    /// The errors of [`Receiving::push`], or an I/O error of the disk. After an error the write has failed,
+    /// and `self` must be dropped.
     pub fn append(&mut self, piece: &Bytes) -> Result<(), StoreError> {
         let offset = self.admission.size - self.receiving.missing();
         self.receiving.push(piece)?;
@@ -227,7 +230,7 @@ impl Incoming {
         Ok(())
     }
 
-    /// Bytes still to come.
+    /// Returns the number of bytes that have yet to arrive.
     pub fn missing(&self) -> u32 {
         self.receiving.missing()
     }
@@ -235,7 +238,7 @@ impl Incoming {
     /// Checks the complete block, makes it durable and adds it to the index (BL-1, BL-2).
     ///
     /// # Errors
-    /// `WrongSize`, `WrongCrc`, or those of the disk; the block is not stored then.
+    /// `WrongSize`, `WrongCrc`, or an I/O error of the disk. After an error the block is not stored.
     pub fn finish(self) -> Result<mac::Mac, StoreError> {
         let Incoming { store, admission, receiving, coming, claim } = self;
         let sums = receiving.into_sums()?;
@@ -255,7 +258,8 @@ impl Incoming {
 }
 
 impl Streamed {
-    /// Allocates room for a record. So a full disk refuses it before the data arrives, and the block lies in one piece.
+    /// Allocates the space for a record in advance, so that a full disk rejects the block before the data
+    /// arrives, and the block is stored contiguously.
     pub fn begin(store: &Arc<Store>, record: Record) -> Result<Streamed, StoreError> {
         let (hold, place) = store.large.reserve(store, record)?;
         let direct = DirectWriter::open(store, &hold.segment, place);
@@ -270,7 +274,7 @@ impl Streamed {
         Ok(streamed)
     }
 
-    /// Writes the next bytes of the block, which are at `offset`.
+    /// Writes the next bytes of the block, which start at `offset`.
     pub fn write(&mut self, offset: u32, bytes: &[u8]) -> Result<(), StoreError> {
         let file = &self.hold.segment.file;
         let data_at = self.place.extent().data_at;
@@ -287,7 +291,7 @@ impl Streamed {
         Ok(())
     }
 
-    /// Writes the checksums after all bytes, and makes the record durable. Then it is complete.
+    /// Completes the record after all its bytes were written: writes the checksums and syncs the segment.
     pub fn finish(&mut self, sums: &[u8]) -> Result<(), StoreError> {
         if let Some(mut direct) = self.direct.take() {
             direct.flush(&self.hold.segment.file).map_err(io_error("write a block"))?;
@@ -303,7 +307,8 @@ impl Streamed {
 impl Drop for Streamed {
     fn drop(&mut self) {
         if !self.kept {
-            // If this fails, the next opening erases the record, because its bytes do not have its CRC.
+            // If this fails, the record is erased when the disk is next opened, because its bytes do not
+            // match its CRC.
             self.store.mark_erased(&self.hold.segment, self.record.block, self.place);
             self.store.punch(&self.hold.segment, self.place);
         }

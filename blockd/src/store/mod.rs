@@ -1,10 +1,10 @@
-//! One disk's bytes: the only place that knows how blocks lie in files.
+//! The storage of one disk. This is the only module that knows how blocks are laid out in files.
 //!
-//! Blocks lie in append-only segments ([`eggs_blockd_core::record`]). [`books`] knows their places, [`segment`] writes
-//! them, [`incoming`] and [`read`] handle single blocks, [`open`] finds out what the disk holds, and [`compact`] frees
-//! room. All files are opened relative to open folders, not by path. So if the disk's folder is removed, or another
-//! file system is mounted over it, nothing can be made in its place. All functions here block, and callers run them on
-//! their own threads.
+//! Blocks are stored in append-only segments ([`eggs_blockd_core::record`]). [`books`] tracks their
+//! locations, [`segment`] writes them, [`incoming`] and [`read`] handle single blocks, [`open`] recovers the
+//! disk's contents, and [`compact`] frees space. All files are opened relative to open directories, not by
+//! path. So if the disk's directory is removed, or another file system is mounted over it, nothing can be
+//! created in its place. All functions here block, and callers run them on their own threads.
 //!
 //! ```text
 //! PATH/identity               what makes the folder a disk ([`eggs_blockd_core::identity`]), mode 0600
@@ -67,8 +67,8 @@ pub use progress::Progress;
 pub use read::StoredBlock;
 pub use segment::WHOLE_BYTES_MAX;
 
-/// No disk reports more space than this. Tests set it, because health and placement go by the share that is free, and other programs
-/// may have filled most of a developer's disk.
+/// Upper limit on the space that a disk reports. Tests set it, because health and placement depend on the
+/// fraction that is free, and other programs may have filled most of a developer's disk.
 static CAPACITY_BYTES_MAX: LazyLock<u64> = LazyLock::new(|| {
     let bytes = std::env::var("EGGS_TEST_DISK_BYTES").ok().and_then(|bytes| bytes.parse::<u64>().ok());
     let Some(bytes) = bytes else { return u64::MAX };
@@ -77,19 +77,19 @@ static CAPACITY_BYTES_MAX: LazyLock<u64> = LazyLock::new(|| {
 });
 
 pub const SEGMENTS: &str = "segments";
-/// How long a request to erase waits for threads that are moving or writing its blocks.
+/// Maximum time that an erase request waits for threads that are moving or writing its blocks.
 const CLAIM_WAIT_MAX: Duration = Duration::from_millis(500);
 
-/// Why the store failed.
+/// An error from a disk's store.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    /// A refusal that has nothing to do with the disk.
+    /// The request was rejected for a reason unrelated to the disk's health.
     #[error("{0}")]
     Refused(BlockError),
-    /// The disk has other bytes than those that were written.
+    /// The data on the disk differs from the data that was written.
     #[error("{0}")]
     Corrupt(String),
-    /// An error of the disk, unless this process lacks something.
+    /// An I/O error, caused by the disk or by a resource shortage in this process.
     #[error("cannot {what}: {source}")]
     Io { what: &'static str, source: io::Error },
 }
@@ -101,7 +101,7 @@ impl From<BlockError> for StoreError {
 }
 
 impl StoreError {
-    /// The error for the caller.
+    /// Returns the error code to send to the caller.
     pub fn code(&self) -> BlockError {
         match self {
             StoreError::Refused(error) => *error,
@@ -116,8 +116,8 @@ impl StoreError {
     }
 }
 
-/// Whether it is an error of this process or the machine, and not of the disk: there are no file descriptors or no
-/// memory left (BL-12).
+/// Returns whether the process or the machine has run out of file descriptors or memory, which is not a
+/// failure of the disk (BL-12).
 fn is_shortage(error: Errno) -> bool {
     matches!(error, Errno::MFILE | Errno::NFILE | Errno::NOMEM)
 }
@@ -125,15 +125,15 @@ fn is_shortage(error: Errno) -> bool {
 /// Why a check of the disk failed.
 #[derive(Debug, thiserror::Error)]
 pub enum CheckError {
-    /// The disk is missing or another one; with a text for people.
+    /// The disk is missing or has been replaced. Holds a human-readable explanation.
     #[error("{0}")]
     Lost(String),
-    /// This process could not check the disk, which says nothing about the disk.
+    /// This process could not perform the check, so the disk's state is unknown.
     #[error("the disk cannot be looked at: {0}")]
     Blind(Errno),
 }
 
-/// For `map_err`: the error if a part of the disk could not be checked.
+/// Returns a function for `map_err` that builds the error for a part of the disk that could not be checked.
 fn unseen(what: &'static str) -> impl FnOnce(Errno) -> CheckError {
     move |error| match error {
         error if is_shortage(error) => CheckError::Blind(error),
@@ -141,18 +141,18 @@ fn unseen(what: &'static str) -> impl FnOnce(Errno) -> CheckError {
     }
 }
 
-/// For `map_err`: an IO error and what was tried.
+/// Returns a function for `map_err` that wraps an I/O error with a description of the attempted operation.
 fn io_error<E: Into<io::Error>>(what: &'static str) -> impl FnOnce(E) -> StoreError {
     move |source| StoreError::Io { what, source: source.into() }
 }
 
-/// Counts what a disk does.
+/// Counters of a disk's activity.
 #[derive(Debug, Default)]
 pub struct Counters {
     pub syncs: AtomicU64,
-    /// Writes that waited for these syncs; more than the syncs if they share them.
+    /// Number of writes that waited for a sync. This exceeds `syncs` when writes share syncs.
     pub sync_waiters: AtomicU64,
-    /// Complete blocks, and the writes in which they were stored.
+    /// Number of blocks that were stored whole. `whole_writes` counts the writes that stored them.
     pub whole_blocks: AtomicU64,
     pub whole_writes: AtomicU64,
     pub compacted_bytes: AtomicU64,
@@ -183,16 +183,16 @@ impl Counters {
 #[derive(Debug)]
 pub struct Store {
     identity: Identity,
-    /// The contents of the identity file, which every check expects.
+    /// The expected contents of the identity file, which every check compares with the disk.
     identity_bytes: Vec<u8>,
     path: PathBuf,
     root: OwnedFd,
     segments: OwnedFd,
-    /// Device and inode of the disk's folder.
+    /// Device and inode number of the disk's directory.
     place: (u64, u64),
     options: Options,
     underway: Arc<Underway>,
-    /// The disk was mounted read-only when it was opened, so nothing is written to it.
+    /// Whether the disk was mounted read-only when it was opened, in which case nothing is written to it.
     read_only: bool,
     segment_bytes: u32,
     freeing: Freeing,
@@ -206,12 +206,12 @@ pub struct Store {
     arm: arm::Arm,
     open: Mutex<OpenSegments>,
     next_segment: AtomicU64,
-    /// Blocks that are being written, moved or erased. Only one thread does this for a block.
+    /// Blocks that are being written, moved or erased. Only one thread at a time may do so for each block.
     claims: Mutex<HashSet<BlockId>>,
     unclaimed: Condvar,
-    /// Bytes that blocks on their way may still need.
+    /// Bytes that are reserved for blocks that are still being written.
     promised: AtomicU64,
-    /// On btrfs, the bytes that were admitted since the last commit that this store has asked for.
+    /// On btrfs, the bytes that were admitted since the last commit that this store requested.
     uncommitted: Mutex<u64>,
     backups: Backups,
     counter: evidence::Counter,
@@ -221,7 +221,7 @@ pub struct Store {
 #[derive(Debug, Default)]
 struct OpenSegments {
     by_number: BTreeMap<u32, (Arc<Segment>, u64)>,
-    /// Counts up with each use.
+    /// A logical clock that is incremented on each use, to find the least recently used segment.
     used: u64,
 }
 
@@ -229,12 +229,12 @@ fn segment_name(number: u32) -> String {
     format!("{number:08x}.seg")
 }
 
-/// The file of a segment of the disk at `path`.
+/// Returns the path of a segment file of the disk at `path`.
 pub fn segment_path(path: &Path, number: u32) -> PathBuf {
     path.join(SEGMENTS).join(segment_name(number))
 }
 
-/// The number of the segment with this name; `None` if no segment has such a name.
+/// Parses a segment's number from its file name. Returns `None` if the name is not a valid segment name.
 fn segment_number(name: &[u8]) -> Option<u32> {
     let digits = std::str::from_utf8(name.strip_suffix(b".seg")?).ok()?;
     let number = u32::from_str_radix(digits, 16).ok()?;
@@ -250,30 +250,31 @@ impl Store {
         &self.path
     }
 
-    /// The device number of the disk's folder.
+    /// Returns the device number of the disk's directory.
     pub fn device(&self) -> u64 {
         self.place.0
     }
 
-    /// Whether it takes no writes, because its file system was mounted read-only when it was opened.
+    /// Returns whether the store rejects writes because its file system was mounted read-only when it was
+    /// opened.
     pub fn is_read_only(&self) -> bool {
         self.read_only
     }
 
-    /// How long the oldest unfinished write or sync has been running.
+    /// Returns how long the oldest unfinished write or sync has been running.
     pub fn underway(&self) -> Duration {
         self.underway.oldest()
     }
 
-    /// See [`eggs_blockd_core::latency`].
+    /// Returns the disk's write latency in microseconds. See [`eggs_blockd_core::latency`].
     pub fn write_micros(&self) -> u32 {
         self.underway.latency.lock().micros()
     }
 
-    /// Checks that the disk is still the same, at the same place.
+    /// Checks that the same disk is still at its path.
     ///
     /// # Errors
-    /// What has happened to it, or that it cannot be checked now.
+    /// Describes what has happened to the disk, or reports that the disk cannot be checked now.
     pub fn check(&self) -> Result<(), CheckError> {
         let lost = |what: &str| Err(CheckError::Lost(what.to_owned()));
         let root = match rfs::open(&self.path, format::DIRECTORY, Mode::empty()) {
@@ -303,7 +304,7 @@ impl Store {
         Ok(())
     }
 
-    /// Whether the owner of a borrowed disk has moved blocks since it was opened.
+    /// Returns whether the owner of a borrowed disk has moved blocks since this store was opened.
     pub(crate) fn is_outdated(&self) -> bool {
         let lacks_one = |there: BTreeSet<u32>| {
             self.books.lock().index.segments().any(|(number, _)| !there.contains(&number))
@@ -311,17 +312,18 @@ impl Store {
         self.options.is_borrowed && numbers(&self.segments).is_ok_and(lacks_one)
     }
 
-    /// Whether its file system takes no writes now.
+    /// Returns whether the disk's file system currently rejects writes.
     pub fn mounted_read_only(&self) -> bool {
         self.options.is_borrowed
             || evidence::rejects_writes(&self.root)
             || self.read_only && evidence::rejects_new_file(&self.segments)
     }
 
-    /// The space of the disk's file system, with none free while that is mounted read-only or has no free inodes.
+    /// Returns the capacity and free space of the disk's file system. No space counts as free while the file
+    /// system is mounted read-only or has no free inodes.
     ///
     /// # Errors
-    /// If the file system does not report it.
+    /// Fails if the file system does not report its space.
     pub fn space(&self) -> Result<Space, StoreError> {
         let stat = rfs::fstatvfs(&self.root).map_err(io_error("ask for free space"))?;
         let read_only = self.read_only || stat.f_flag.contains(rfs::StatVfsMountFlags::RDONLY);
@@ -332,13 +334,14 @@ impl Store {
         Ok(Space { capacity_bytes: bytes(stat.f_blocks), free_bytes: bytes(free) })
     }
 
-    /// Btrfs counts written bytes as used only after its next commit, up to 30 s later, so writers could use up the reserve meanwhile.
-    /// This forces a commit if the bytes since the last one could have filled the disk.
+    /// Checks that a write fits on btrfs. Btrfs counts written bytes as used only after its next commit, up
+    /// to 30 s later, so writers could use up the reserve meanwhile. This forces a commit if the bytes since
+    /// the last commit could have filled the disk.
     fn admit_on_btrfs(&self, bytes: u64, promised: u64) -> Result<(), StoreError> {
         let mut uncommitted = self.uncommitted.lock();
         let mut space = self.space()?;
         if *uncommitted > 0 && space.admit_bytes(bytes, promised.saturating_add(*uncommitted)).is_err() {
-            // The block's own write and sync will show whether the disk fails.
+            // Ignore errors: the block's own write and sync will reveal a failing disk.
             let _ = rfs::syncfs(&self.root);
             *uncommitted = promised;
             space = self.space()?;
@@ -348,7 +351,8 @@ impl Store {
         Ok(())
     }
 
-    /// What the disk holds, or held a moment ago. This never waits for the disk, unlike functions that change it.
+    /// Returns the disk's totals, which may be slightly stale. Unlike functions that modify the disk, this
+    /// never waits for it.
     pub fn totals(&self) -> Totals {
         let mut totals = self.totals.lock();
         if let Some(books) = self.books.try_lock() {
@@ -357,34 +361,35 @@ impl Store {
         *totals
     }
 
-    /// Every block of the disk with its place, in the order of the places.
+    /// Returns every block of the disk with its location, sorted by location.
     pub fn list(&self) -> Vec<(BlockId, Location)> {
         let mut blocks: Vec<_> = self.books.lock().index.blocks().collect();
         blocks.sort_unstable_by_key(|(_, place)| (place.segment, place.offset));
         blocks
     }
 
-    /// The first blocks with ids in this range, and their sizes.
+    /// Returns the first `limit` blocks with ids in the range, and their sizes.
     pub(crate) fn blocks_in(&self, ids: Range<u64>, limit: usize) -> Vec<(BlockId, u32)> {
         let books = self.books.lock();
         let blocks = books.index.blocks_from(BlockId(ids.start)).take_while(|(block, _)| block.0 < ids.end);
         blocks.take(limit).map(|(block, place)| (block, place.size)).collect()
     }
 
-    /// Removes a block for good. It is no error if it is gone already (BL-5).
+    /// Erases a block permanently. Erasing a block that does not exist succeeds (BL-5).
     ///
     /// # Errors
-    /// `Busy` while the block is being written, or those of the disk.
+    /// `Busy` while the block is being written, or an I/O error of the disk.
     pub fn erase(self: &Arc<Self>, block: BlockId) -> Result<(), StoreError> {
         self.erase_many(&[block]).pop().unwrap_or(Ok(()))
     }
 
-    /// Removes blocks for good with one sync, that of the journal. Returns the results in order.
+    /// Erases blocks permanently, with a single sync of the journal. Returns the results in the order of
+    /// `blocks`.
     pub fn erase_many(self: &Arc<Self>, blocks: &[BlockId]) -> Vec<Result<(), StoreError>> {
         let mut results: Vec<Result<(), StoreError>> = Vec::with_capacity(blocks.len());
         let mut claims = Vec::new();
         let mut going = Vec::new();
-        // A block that is named twice gets one answer.
+        // A block that is listed twice is erased once, and both entries get the same result.
         let mut first = BTreeMap::new();
         let again: Vec<(usize, usize)> = (0..blocks.len())
             .map(|number| (number, *first.entry(blocks[number]).or_insert(number)))
@@ -420,10 +425,10 @@ impl Store {
         if going.is_empty() {
             return;
         }
-        // The kernel reads the page of a header before it changes it.
+        // Prefetch the headers, because the kernel must read a header's page before it can modify the page.
         self.load_neighbours(going.iter().map(|&(_, _, place, _)| Location { size: 0, ..place }));
-        // The headers come first, because a reader of the segments alone must notice the erasure, too, sooner or later
-        // (BL-11).
+        // Overwrite the headers first, because a reader that uses only the segments must eventually see the
+        // erasure too (BL-11).
         for (_, block, place, segment) in &going {
             if let Some(segment) = segment {
                 self.mark_erased(segment, *block, *place);
@@ -458,13 +463,14 @@ impl Store {
         match place {
             Some(place) => Ok(Some((place, self.segment_if_there(place.segment)?))),
             None if broken => Err(io_error("write the journal")(Errno::IO)),
-            // An unknown block is gone for good, because it leaves the index before its claim ends.
+            // An unknown block has been erased permanently, because a block leaves the index before its claim
+            // ends.
             None => self.still_there().map(|()| None),
         }
     }
 
-    /// Overwrites the header of a record that is not needed any more. This is not durable yet, but the journal is. If
-    /// it fails, the block would only return on a disk that loses its journal.
+    /// Marks a record as erased by overwriting its header. This write is not durable yet, but the journal is.
+    /// If the write fails, the block would reappear only if the disk lost its journal.
     fn mark_erased(&self, segment: &Segment, block: BlockId, place: Location) {
         let record = Record::block(block, place.size, place.crc).erased();
         let offset = u64::from(place.offset);
@@ -475,7 +481,7 @@ impl Store {
         }
     }
 
-    /// Frees the room of an erased record.
+    /// Frees the space of an erased record by punching a hole.
     fn punch(&self, segment: &Segment, place: Location) {
         if let Some(Range { start, end }) = self.freeing.hole(place)
             && segment.file.punch(u64::from(start), u64::from(end - start))
@@ -484,7 +490,8 @@ impl Store {
         }
     }
 
-    /// Gives a record an extent of its own, if the file system could not free it otherwise. The write that follows reports a full disk.
+    /// Gives a record its own extent if the file system could not free it otherwise. Errors are ignored,
+    /// because the following write reports a full disk.
     fn allocate_apart(&self, segment: &Segment, place: Location, write_offset: u32) {
         if let Some(Range { start, end }) = self.freeing.own_extent(place, write_offset) {
             let _ = segment.file.allocate(u64::from(start), u64::from(end - start), true);
@@ -495,7 +502,8 @@ impl Store {
         self.books.lock().index.grow(segment, bytes);
     }
 
-    /// On a disk that has vanished, `NotFound` says nothing about a block.
+    /// Checks that the disk is still present, because `NotFound` from a vanished disk does not prove that a
+    /// block is missing.
     fn still_there(&self) -> Result<(), StoreError> {
         self.check().map_err(|error| match error {
             CheckError::Lost(_) => BlockError::DiskLost.into(),
@@ -503,7 +511,7 @@ impl Store {
         })
     }
 
-    /// Makes the names in the disk's folder durable.
+    /// Makes the entries of the disk's directory durable.
     fn sync_names(&self) -> io::Result<()> {
         if let Some(faults) = &self.options.faults {
             faults.meet(Doing::Sync, "the directory")?;
@@ -519,7 +527,7 @@ impl Store {
         DiskFile::new(fd, name.to_owned(), Arc::clone(&self.underway), self.options.faults.clone())
     }
 
-    /// An open segment; `None` if there is no such file.
+    /// Returns a segment, opening it if necessary, or `None` if its file does not exist.
     fn segment_if_there(&self, number: u32) -> Result<Option<Arc<Segment>>, StoreError> {
         let mut open = self.open.lock();
         open.used += 1;
@@ -534,7 +542,8 @@ impl Store {
         let fd = match rfs::openat(&self.segments, &name, flags, Mode::empty()) {
             Ok(fd) => fd,
             Err(Errno::NOENT) => return Ok(None),
-            // The file system has become read-only. The segment is not kept open, because it may take writes again later.
+            // The file system has become read-only. Do not cache this read-only handle, because the segment
+            // may accept writes again later.
             Err(Errno::ROFS) => {
                 let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
                 let fd = rfs::openat(&self.segments, &name, flags, Mode::empty())
@@ -552,7 +561,7 @@ impl Store {
         open.keep(segment, self.options.open_segments_max.unwrap_or(OPEN_SEGMENTS_MAX));
     }
 
-    /// Makes a new segment with a durable name (BL-1).
+    /// Creates a new segment and makes its directory entry durable (BL-1).
     fn new_segment(&self) -> Result<Arc<Segment>, StoreError> {
         let number = u32::try_from(self.next_segment.fetch_add(1, Ordering::Relaxed))
             .map_err(|_| StoreError::from(BlockError::NoSpace))?;
@@ -596,10 +605,10 @@ impl OpenSegments {
     }
 }
 
-/// The place of a block, and its segment if that still exists.
+/// The location of a block, and its segment if the segment still exists.
 type Lying = (Location, Option<Arc<Segment>>);
 
-/// Lets only one thread write or erase a block.
+/// A per-block lock that lets only one thread write or erase the block.
 #[derive(Debug)]
 struct Claim {
     store: Arc<Store>,
@@ -614,7 +623,8 @@ impl Claim {
         Ok(Claim { store: Arc::clone(store), block })
     }
 
-    /// Waits a moment for the present owner, as while the block is moved.
+    /// Claims a block, waiting until `deadline` for the current holder, for example while the block is being
+    /// moved.
     fn wait(store: &Arc<Store>, block: BlockId, deadline: Instant) -> Result<Claim, BlockError> {
         let mut claims = store.claims.lock();
         while !claims.insert(block) {
@@ -635,7 +645,7 @@ impl Drop for Claim {
     }
 }
 
-/// Room on the disk that is promised to a block on its way.
+/// A reservation of disk space for a block that is being written.
 #[derive(Debug)]
 struct Promise {
     store: Arc<Store>,
@@ -643,7 +653,7 @@ struct Promise {
 }
 
 impl Promise {
-    /// BL-10: for blocks that need this many bytes together.
+    /// Reserves `bytes` in total for the given number of blocks (BL-10).
     fn take(store: &Arc<Store>, bytes: u64, blocks: usize) -> Result<Promise, StoreError> {
         if store.books.lock().index.len() + blocks > store.options.block_limit() {
             return Err(BlockError::NoSpace.into());

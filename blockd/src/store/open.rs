@@ -1,5 +1,5 @@
-//! Opens a disk: finds out what it holds from its journal and its segments ([`eggs_blockd_core::recovery`]), and
-//! repairs what was interrupted.
+//! Opens a disk: recovers its contents from the journal and the segments ([`eggs_blockd_core::recovery`]),
+//! and repairs interrupted operations.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -31,40 +31,44 @@ use super::progress::Progress;
 use super::segment::{Lane, Segment};
 use super::{Counters, OpenSegments, SEGMENTS, Store, StoreError, segment_name, segment_number};
 
-/// On a small disk a segment is a 64th of it, so that room is freed in time …
+/// Divisor for the segment size on a small disk: a segment is a 64th of the disk, so that space is freed in
+/// time.
 const SEGMENT_SHARE: u64 = 64;
-/// … but not shorter than this.
+/// Lower limit on the segment size, even on a very small disk.
 const SEGMENT_BYTES_MIN: u64 = 4 << 20;
-/// Bytes that are read at once while headers are searched.
+/// Number of bytes that are read at a time while scanning for record headers.
 const LOOK_BYTES: usize = 16 << 10;
-/// How many reads may fail while a disk is searched. With more unreadable places, it cannot be trusted to show what it
-/// holds.
+/// Maximum number of reads that may fail while a disk is scanned. A disk with more unreadable spots cannot be
+/// trusted to reveal all its blocks.
 const UNREADABLE_MAX: u32 = 64;
 
-/// The most segments that are named in one line of the log.
+/// Maximum number of segments that one log message names.
 const SEGMENTS_NAMED: usize = 8;
 
-/// More than the longest journal has: three entries for each block that a disk may hold.
+/// Upper bound on the size of a journal. The longest journal has three entries for each block that a disk may
+/// hold.
 pub const JOURNAL_BYTES_MAX: u64 = 4 * (BLOCKS_PER_DISK_MAX * ENTRY_BYTES) as u64;
 
-/// Settings for tests; the service sets those that say so.
+/// Settings of a store. They are for tests, except for the fields that are documented as set by the service.
 #[derive(Debug, Clone, Default)]
 pub struct Options {
     pub faults: Option<Arc<Faults>>,
     /// Length at which a segment is full.
     pub segment_bytes: Option<u32>,
-    /// A write or sync that takes longer counts as hanging.
+    /// Time after which a write or sync counts as hung.
     pub underway_max: Option<Duration>,
-    /// A start continues without disks that take longer to open.
+    /// Maximum time that startup waits for the disk to open before continuing without it.
     pub open_max: Option<Duration>,
-    /// The number of segments that are kept open; others are opened when they are needed. The service gives each disk
-    /// its share of the files that the process may open.
+    /// The number of segments that are kept open; others are opened when they are needed. The service gives
+    /// each disk its share of the files that the process may open.
     pub open_segments_max: Option<usize>,
-    /// The progress of opening it; for the service.
+    /// Tracks the progress of opening the disk. Used by the service.
     pub progress: Progress,
-    /// It takes no more blocks than this, but serves all that it has. The service gives each disk its share of the memory.
+    /// Number of blocks at which the disk stops accepting new ones. It still serves all blocks that it has.
+    /// The service gives each disk its share of the memory.
     pub blocks_max: Option<usize>,
-    /// The disk belongs to another cluster, which may be using it. It is neither locked nor changed (BK-9).
+    /// Whether the disk belongs to another cluster, which may be using it. A borrowed disk is neither locked
+    /// nor modified (BK-9).
     pub is_borrowed: bool,
 }
 
@@ -78,7 +82,7 @@ impl Store {
     /// Opens and locks a formatted disk of this cluster (BL-2, BL-7).
     ///
     /// # Errors
-    /// What is wrong; nothing was changed then.
+    /// The reason why the disk cannot be opened. Nothing was changed in that case.
     pub fn open(path: &Path, cluster: ClusterId, options: Options) -> Result<Arc<Store>, OpenError> {
         open(path, cluster, options).map_err(|problem| OpenError { path: path.to_owned(), problem })
     }
@@ -91,7 +95,8 @@ fn open(path: &Path, cluster: ClusterId, options: Options) -> Result<Arc<Store>,
         let allowed = if options.is_borrowed { Ok(()) } else { check_owner(owner, cluster) };
         allowed.map(|()| (identity, bytes))
     };
-    // A disk of another cluster is not even locked. But a restore may take this one over until it is.
+    // Check the owner before locking, so that another cluster's disk is never locked. Check again afterwards,
+    // because a restore may take over the disk until it is locked.
     ours()?;
     if !options.is_borrowed {
         lock_folder(&root)?;
@@ -150,7 +155,8 @@ fn open(path: &Path, cluster: ClusterId, options: Options) -> Result<Arc<Store>,
     let displaced: Vec<BlockId> = in_missing_segments.map(|(block, _)| block).collect();
     recovery.found(&there);
     let to_erase = looking.look_through(&mut recovery, &there)?;
-    // After a power cut, the journal may not know that a compaction has moved blocks. The search above has found those again.
+    // After a power failure, the journal may not record that a compaction moved blocks. The scan above has
+    // found those blocks again.
     let gone = displaced.into_iter().filter(|&block| recovery.index.get(block).is_none()).count();
     if gone > 0 {
         tracing::error!(path = %path.display(), blocks = gone, "segments are gone, and their blocks with them");
@@ -158,8 +164,8 @@ fn open(path: &Path, cluster: ClusterId, options: Options) -> Result<Arc<Store>,
     let unfinished = looking.unfinished;
     let rewrite = recovery.changed || !to_erase.is_empty() || journal.is_none();
     store.next_segment = AtomicU64::new(u64::from(recovery.next_segment()));
-    // A journal that will be rewritten gets no more entries. It does not know what was found in the segments just now,
-    // so it must not call them sealed.
+    // A journal that will be rewritten gets no more entries. It lacks the blocks that the scan has just
+    // found, so it must not record their segments as sealed.
     let journal = journal.filter(|_| !rewrite);
     let (journal, next) = journal.map_or((None, 1), |(journal, next)| (Some(journal), next));
     store.books = Mutex::new(Books::new(recovery.index, journal, next));
@@ -188,10 +194,10 @@ fn open_problem(error: StoreError) -> OpenProblem {
     }
 }
 
-/// The numbers of the segments in a folder.
+/// Returns the numbers of the segments in a directory.
 ///
 /// # Errors
-/// The disk's.
+/// I/O errors of the disk.
 pub fn numbers(segments: &OwnedFd) -> Result<BTreeSet<u32>, Errno> {
     let mut numbers = BTreeSet::new();
     for entry in Dir::read_from(segments)? {
@@ -203,11 +209,12 @@ pub fn numbers(segments: &OwnedFd) -> Result<BTreeSet<u32>, Errno> {
 /// A segment that is not sealed.
 struct Unfinished {
     segment: Arc<Segment>,
-    /// The end of its records; `None` if it cannot be read everywhere, and stays as it is.
+    /// The offset at which the segment's records end. `None` if parts of the segment are unreadable, in which
+    /// case it is left unchanged.
     end: Option<u32>,
 }
 
-/// The search through the segments that the journal does not call sealed.
+/// State of the scan of the segments that the journal does not record as sealed.
 struct Looking<'a> {
     store: &'a Store,
     unfinished: Vec<Unfinished>,
@@ -262,7 +269,7 @@ impl Looking<'_> {
     fn walk(&mut self, segment: &Segment) -> io::Result<Walk> {
         let (length, _) = segment.file.lengths()?;
         let length = u32::try_from(length).unwrap_or(u32::MAX).min(SEGMENT_BYTES_MAX);
-        // The headers of small blocks lie close together, so the last bytes are kept.
+        // The headers of small blocks are close together, so cache the bytes of the last read.
         let mut seen: (u32, Vec<u8>) = (0, Vec::new());
         Ok(walk(self.store.seal_key(), segment.number, length, |at, into| {
             // Each failed read may take seconds.
@@ -277,7 +284,7 @@ impl Looking<'_> {
             self.store.options.progress.answered();
             let ahead = LOOK_BYTES.min((length - at) as usize).max(into.len());
             let read = |length| segment.file.read(u64::from(at), length);
-            // The bad place may be after the requested bytes.
+            // Retry without read-ahead, because the unreadable spot may be after the requested bytes.
             let Ok(bytes) = read(ahead).or_else(|_| read(into.len())) else {
                 self.unreadable += 1;
                 return false;
@@ -300,10 +307,10 @@ fn is_whole(store: &Store, block: BlockId, place: Location) -> Result<bool, Stor
 }
 
 impl Store {
-    /// The records of a segment whose headers say that they are erased.
+    /// Returns journal entries for the records of a segment whose headers mark them as erased.
     ///
     /// # Errors
-    /// Those of the disk, if it cannot be read everywhere.
+    /// An I/O error if any part of the segment cannot be read.
     pub(super) fn erased_in(&self, segment: &Segment) -> Result<Vec<Entry>, StoreError> {
         let mut looking = Looking { store: self, unfinished: Vec::new(), unreadable: 0 };
         let walk = looking.walk(segment).map_err(super::io_error("look at a segment"))?;
@@ -318,7 +325,8 @@ impl Store {
         Ok(erased.map(entry).collect())
     }
 
-    /// What the journal says, the journal itself, and the number of its next entry; `None` without a good one.
+    /// Reads the journal. Returns the recovered state, the journal file and the number of its next entry, or
+    /// `None` if the journal is missing or damaged.
     fn read_journal(&self) -> Result<Option<(Recovery, Arc<JournalFile>, u64)>, OpenProblem> {
         let write = if self.read_only { OFlags::RDONLY } else { OFlags::RDWR };
         let flags = write | OFlags::NOFOLLOW | OFlags::CLOEXEC;
@@ -356,7 +364,8 @@ impl Store {
         }
     }
 
-    /// A journal may have gigabytes, and a disk that is silent for as long as these take would count as lost.
+    /// Reads the journal in pieces, and reports progress after each. A journal may be gigabytes long, and a
+    /// disk that showed no progress during the whole read would count as lost.
     fn read_in_pieces(&self, file: &DiskFile, length: usize) -> io::Result<Vec<u8>> {
         let mut bytes = Vec::new();
         bytes.try_reserve_exact(length).map_err(io::Error::other)?;
@@ -368,8 +377,8 @@ impl Store {
         Ok(bytes)
     }
 
-    /// Asks the file system for the sizes of the segments, and logs segments that are shorter than their known blocks
-    /// need. Returns the number of these blocks. Reads will find them to be corrupt.
+    /// Reads the sizes of the segments from the file system, and logs segments that are too short for their
+    /// known blocks. Returns the number of truncated blocks. Reads will report them as corrupt.
     fn measure(&self, there: &BTreeSet<u32>) -> Result<u64, OpenProblem> {
         let mut lengths = BTreeMap::new();
         for &number in there {
@@ -404,14 +413,16 @@ impl Store {
         Ok(blocks)
     }
 
-    /// Erases incomplete records, continues segments that are not full, and makes all of this durable.
+    /// Erases incomplete records, resumes writing to segments that are not full, and makes all these changes
+    /// durable.
     fn put_right(
         self: &Arc<Self>,
         to_erase: &[ToErase],
         unfinished: Vec<Unfinished>,
         rewrite: bool,
     ) -> Result<(), StoreError> {
-        // Their contents are used now, and must not be lost, above all if another copy is given up for them.
+        // The contents of unsealed segments are about to be used, so make them durable. This matters most
+        // when another copy of a block is erased in their favor.
         for Unfinished { segment, .. } in &unfinished {
             segment.sync(self)?;
         }
@@ -447,8 +458,8 @@ impl Store {
         journal.map_or(Ok(()), |journal| journal.sync(self))
     }
 
-    /// A full disk is not lost. What has no room now is done later: the journal by [`Store::maintain`], a seal at the
-    /// next opening.
+    /// Ignores a `NoSpace` error, because a full disk is not lost. The failed step is retried later: a
+    /// journal rewrite by [`Store::maintain`], and a seal when the disk is next opened.
     fn unless_full(&self, result: Result<(), StoreError>) -> Result<(), StoreError> {
         match result {
             Err(error) if error.code() == BlockError::NoSpace => {

@@ -1,5 +1,6 @@
-//! The first opening of a disk: its identity, and whether it still answers. Without a good journal it may take hours to
-//! read, and the disk is not lost meanwhile. A disk that could not be opened is lost, however often it is tried again.
+//! Tracks the first attempt to open a disk: its identity, and whether it is still responsive. Without an
+//! intact journal, reading the disk may take hours, and the disk does not count as lost meanwhile. A disk
+//! that failed to open counts as lost during all later attempts.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -8,7 +9,7 @@ use eggs_blockd_core::Identity;
 use eggs_proto::{BlockServiceId, mac};
 use parking_lot::Mutex;
 
-/// Shared by the thread that opens the disk and those that ask about it.
+/// The progress of opening a disk, shared between the thread that opens it and the threads that query it.
 #[derive(Debug, Clone, Default)]
 pub struct Progress(Arc<Mutex<Opening>>);
 
@@ -24,7 +25,7 @@ enum Opening {
     Over,
 }
 
-/// Leaves out the key.
+/// Omits the key.
 impl std::fmt::Debug for Opening {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
@@ -36,7 +37,7 @@ impl std::fmt::Debug for Opening {
 }
 
 impl Progress {
-    /// This process has locked the disk, and begins to read it.
+    /// Records that this process has locked the disk and is starting to read it.
     pub(super) fn begin(&self, identity: &Identity) {
         let mut opening = self.0.lock();
         if matches!(*opening, Opening::NotBegun) {
@@ -46,19 +47,19 @@ impl Progress {
         }
     }
 
-    /// The disk has answered a read.
+    /// Records that the disk has completed a read.
     pub fn answered(&self) {
         if let Opening::Underway { answered, .. } = &mut *self.0.lock() {
             *answered = Instant::now();
         }
     }
 
-    /// The opening has ended, with or without success.
+    /// Records that the attempt to open the disk has ended, successfully or not.
     pub fn end(&self) {
         *self.0.lock() = Opening::Over;
     }
 
-    /// The id and key of the disk, if it is being opened and was not silent for longer than `silence`.
+    /// Returns the id and key of the disk if it is being opened and has responded within the last `silence`.
     pub fn opening(&self, silence: Duration) -> Option<(BlockServiceId, mac::Key)> {
         match &*self.0.lock() {
             Opening::Underway { id, key, answered } if answered.elapsed() <= silence => Some((*id, *key)),

@@ -16,7 +16,7 @@ use super::direct::Direct;
 use super::segment::Segment;
 use super::{Store, StoreError, io_error};
 
-/// The place of a block and its open segment. It can still be read while the block is moved.
+/// The location of a block and its open segment. The block remains readable while it is being moved.
 #[derive(Debug)]
 pub struct StoredBlock<'a> {
     store: &'a Store,
@@ -30,7 +30,7 @@ impl Store {
     /// Finds a block.
     ///
     /// # Errors
-    /// `UnknownBlock`, `DiskLost` if the whole disk is gone, or those of the disk.
+    /// `UnknownBlock`, `DiskLost` if the whole disk has vanished, or an I/O error of the disk.
     pub fn read(&self, block: BlockId) -> Result<StoredBlock<'_>, StoreError> {
         let Some(place) = self.books.lock().index.get(block) else {
             self.still_there()?;
@@ -38,7 +38,7 @@ impl Store {
         };
         match self.segment_if_there(place.segment)? {
             Some(segment) => Ok(StoredBlock { store: self, segment, block, place, direct: OnceLock::new() }),
-            // The block may have been moved at this moment, and its segment removed.
+            // The block may have just been moved, and its old segment removed.
             None if self.books.lock().index.get(block) != Some(place) => self.read(block),
             None => {
                 self.still_there()?;
@@ -53,7 +53,7 @@ impl StoredBlock<'_> {
         self.place.size
     }
 
-    /// The CRC-32 of the whole block from its write.
+    /// Returns the CRC-32 of the whole block, as recorded when it was written.
     pub fn crc(&self) -> u32 {
         self.place.crc
     }
@@ -62,7 +62,7 @@ impl StoredBlock<'_> {
         self.place
     }
 
-    /// Prepares for reading this long range in order.
+    /// Prepares for a sequential read of a long range.
     pub fn will_read(&self, offset: u32, length: u32) {
         let at = u64::from(self.place.extent().data_at) + u64::from(offset);
         let last_byte = at + u64::from(length.saturating_sub(1));
@@ -73,15 +73,15 @@ impl StoredBlock<'_> {
         }
     }
 
-    /// Has a hard disk read a range, its checksums and what is likely to follow, with one seek. Short blocks are left to the kernel,
-    /// whose read-ahead brings their neighbours.
+    /// On a hard disk, prefetches a range, its checksums and the data that is likely to be read next, with
+    /// one seek. Short blocks are left to the kernel, whose read-ahead fetches their neighbours.
     fn load(&self, offset: u32, length: u32) {
         if self.store.is_hard_disk() && self.place.size >= ALIGNED_BYTES_MIN {
             self.store.load(&self.segment.file, worth_reading(self.place, offset..offset + length));
         }
     }
 
-    /// Makes the next reads come from the disk, not from memory.
+    /// Evicts the block from the page cache, so that the next reads come from the disk.
     pub(super) fn forget_cached(&self) {
         let extent = self.place.extent();
         self.segment.file.advise(u64::from(extent.offset), extent.bytes(), Advice::DontNeed);
@@ -90,8 +90,8 @@ impl StoredBlock<'_> {
     /// Reads a range of the block.
     ///
     /// # Errors
-    /// Corrupt if a page of it is not as it was written, `UnknownBlock` if it was erased meanwhile, or those of the
-    /// disk.
+    /// `Corrupt` if a page differs from what was written, `UnknownBlock` if the block was erased meanwhile,
+    /// or an I/O error of the disk.
     pub fn read_at(&self, offset: u32, length: u32) -> Result<Bytes, StoreError> {
         if length == 0 {
             return Ok(Bytes::new());
@@ -103,10 +103,11 @@ impl StoredBlock<'_> {
         Ok(pages.slice(from..from + length as usize))
     }
 
-    /// Reads a range, and continues `crc` over it. Whole pages are hashed only once, to compare them with their checksums.
+    /// Reads a range, and extends `crc` over it. Whole pages are hashed only once, when they are compared
+    /// with their checksums.
     ///
     /// # Errors
-    /// As [`StoredBlock::read_at`].
+    /// Same as [`StoredBlock::read_at`].
     pub fn read_summed(&self, offset: u32, length: u32, crc: u32) -> Result<(Bytes, u32), StoreError> {
         if length == 0 || !offset.is_multiple_of(PAGE_BYTES) || !length.is_multiple_of(PAGE_BYTES) {
             let bytes = self.read_at(offset, length)?;
@@ -120,13 +121,13 @@ impl StoredBlock<'_> {
         Ok((self.read_pages(first, &sums)?, crc_of_pages(crc, self.block, first, &sums)))
     }
 
-    /// The checksums of the pages from `first` up to `last`.
+    /// Reads the checksums of the pages `first..last`.
     fn read_sums(&self, first: u32, last: u32) -> Result<Vec<u8>, StoreError> {
         let at = u64::from(self.place.extent().sums_at() + 4 * first);
         self.segment.file.read(at, 4 * (last - first) as usize).map_err(|error| self.unread(error))
     }
 
-    /// Reads the pages from `first` on that have these checksums.
+    /// Reads one page for each checksum in `sums`, starting at page `first`, and verifies the pages.
     fn read_pages(&self, first: u32, sums: &[u8]) -> Result<Bytes, StoreError> {
         let begin = first * PAGE_BYTES;
         let length = (sums.len() / 4 * PAGE_BYTES as usize).min((self.place.size - begin) as usize);
@@ -139,11 +140,11 @@ impl StoredBlock<'_> {
         Some(bytes.into()).filter(is_right).ok_or_else(|| self.wrong())
     }
 
-    /// Reads a range of a cell, and computes the CRCs of the cell's other bytes from the checksums of their pages. `None`: the range is not
-    /// in one cell of whole pages.
+    /// Reads a range of a cell, and computes the CRCs of the cell's other bytes from their page checksums.
+    /// Returns `None` unless the range lies within one cell that consists of whole pages.
     ///
     /// # Errors
-    /// As [`StoredBlock::read_at`].
+    /// Same as [`StoredBlock::read_at`].
     pub fn read_in_cell(
         &self,
         offset: u32,
@@ -178,7 +179,7 @@ impl StoredBlock<'_> {
     /// Reads the whole block and compares it with its checksums.
     ///
     /// # Errors
-    /// Corrupt if it is not as it was written, or those of the disk.
+    /// `Corrupt` if the block differs from what was written, or an I/O error of the disk.
     pub fn verify(&self) -> Result<(), StoreError> {
         self.load(0, STEP_BYTES);
         let mut header = [0; RECORD_HEADER_BYTES];
@@ -205,16 +206,17 @@ impl StoredBlock<'_> {
         self.check_crc(crc)
     }
 
-    /// Like [`StoredBlock::verify`], but from the disk itself. Also checks that it is the expected block.
+    /// Like [`StoredBlock::verify`], but reads from the disk instead of the page cache. Also checks the
+    /// block's size and CRC.
     ///
     /// # Errors
-    /// The same, and `WrongSize` or `WrongCrc` if it is another block than expected.
+    /// The errors of `verify`, and `WrongSize` or `WrongCrc` if the block is not the expected one.
     pub fn check(&self, size: u32, crc: u32) -> Result<(), StoreError> {
         self.forget_cached();
         self.check_reloaded(size, crc)
     }
 
-    /// The same after [`Store::reload`].
+    /// Like `check`, for a block that [`Store::reload`] has already evicted from the page cache.
     pub(crate) fn check_reloaded(&self, size: u32, crc: u32) -> Result<(), StoreError> {
         if self.place.size != size {
             return Err(BlockError::WrongSize.into());
@@ -225,15 +227,15 @@ impl StoredBlock<'_> {
         self.verify()
     }
 
-    /// Compares the CRC of all bytes that were read (BL-8).
+    /// Compares the CRC of all bytes that were read with the block's CRC (BL-8).
     ///
     /// # Errors
-    /// Corrupt if it is wrong.
+    /// `Corrupt` if the CRCs differ.
     pub fn check_crc(&self, crc: u32) -> Result<(), StoreError> {
         if crc == self.place.crc { Ok(()) } else { Err(self.corrupt("its bytes do not have its CRC")) }
     }
 
-    /// The error for wrong bytes: the block was erased or moved meanwhile, or is damaged.
+    /// Returns the error for unexpected bytes: the block was erased or moved meanwhile, or is damaged.
     fn wrong(&self) -> StoreError {
         match self.store.books.lock().index.get(self.block) {
             None => BlockError::UnknownBlock.into(),

@@ -1,8 +1,9 @@
 //! Segments that are being written, and the sync that their writers share.
 //!
-//! A disk writes to two segments: one for complete blocks, which come in batches, and one for blocks that stream. So a
-//! sync of small blocks does not wait for megabytes of other writers. A record gets its room under the lane's lock,
-//! together with its header ([`eggs_blockd_core::record`]).
+//! A disk writes to two segments: one for complete blocks, which come in batches, and one for streamed
+//! blocks. A sync of small blocks therefore does not wait for megabytes from other writers. A record's space
+//! is reserved, and its header written, under the lock of the segment's `Lane`
+//! ([`eggs_blockd_core::record`]).
 
 use std::io;
 use std::sync::Arc;
@@ -16,7 +17,8 @@ use parking_lot::{Condvar, Mutex};
 use super::files::DiskFile;
 use super::{Counters, Store, StoreError, io_error};
 
-/// One sync for all threads that wait for one (group commit). The first one does it, and the others wait.
+/// Group commit: one sync serves all waiting threads. The first thread performs the sync, and the rest wait
+/// for it.
 #[derive(Debug, Default)]
 pub struct GroupSync {
     state: Mutex<Syncing>,
@@ -28,7 +30,8 @@ struct Syncing {
     asked: u64,
     durable: u64,
     busy: bool,
-    /// After a failed sync the kernel may have dropped unwritten data, so later syncs prove nothing.
+    /// Whether a sync has failed. The kernel may then have dropped unwritten data, so later syncs prove
+    /// nothing.
     failed: bool,
 }
 
@@ -36,7 +39,7 @@ impl GroupSync {
     /// Makes everything durable that the caller has written to `file`.
     ///
     /// # Errors
-    /// Those of the disk; after one, all further calls fail.
+    /// I/O errors of the disk. After one error, all further calls fail.
     pub fn sync(&self, file: &DiskFile, counters: &Counters) -> io::Result<()> {
         let mut state = self.state.lock();
         state.asked += 1;
@@ -80,14 +83,15 @@ pub struct Segment {
     pub number: u32,
     pub file: DiskFile,
     pub group: GroupSync,
-    /// How many still write to it: its lane, and each unfinished record. The last one seals it.
+    /// Number of writers: the segment's `Lane`, and each unfinished record. The last writer to finish seals
+    /// the segment.
     holds: AtomicU32,
-    /// The end of its records, once its lane does not use it any more.
+    /// The offset at which the records end. Set when the `Lane` stops using the segment.
     end: AtomicU32,
 }
 
 impl Segment {
-    /// A segment that is only read, and never sealed.
+    /// Creates a segment without writers. Unless it gets one, it is only read and never sealed.
     pub fn new(number: u32, file: DiskFile) -> Segment {
         Segment {
             number,
@@ -98,21 +102,21 @@ impl Segment {
         }
     }
 
-    /// Makes its data durable, together with that of other writers.
+    /// Makes the segment's data durable, sharing the sync with other writers.
     ///
     /// # Errors
-    /// Those of the disk.
+    /// I/O errors of the disk.
     pub fn sync(&self, store: &Store) -> Result<(), StoreError> {
         self.group.sync(&self.file, &store.counters).map_err(io_error("make blocks durable"))
     }
 
-    /// A writer is done. The last one seals the segment.
+    /// Releases one writer. The last writer seals the segment.
     fn release(&self, store: &Store) {
         if self.holds.fetch_sub(1, Ordering::AcqRel) > 1 {
             return;
         }
         let end = self.end.load(Ordering::Acquire);
-        // If it is not sealed, the next opening reads it, which does no harm.
+        // A failure to seal is harmless: the segment is scanned when the disk is next opened.
         if end > 0
             && !self.group.has_failed()
             && let Err(error) = store.seal(self, end)
@@ -122,7 +126,7 @@ impl Segment {
     }
 }
 
-/// A record that is being written. Its segment is not sealed before this is dropped.
+/// A guard for a record that is being written. The segment is not sealed until the guard is dropped.
 #[derive(Debug)]
 pub struct Hold {
     store: Arc<Store>,
@@ -150,13 +154,13 @@ pub struct Whole {
     pub sums: Vec<u8>,
 }
 
-/// The segment for one kind of writes.
+/// An append stream: the open segment for one kind of write, either complete or streamed blocks.
 #[derive(Debug, Default)]
 pub struct Lane {
     open: Mutex<Option<Open>>,
 }
 
-/// The lane counts as a writer of the segment.
+/// The segment to which a `Lane` appends. The `Lane` counts as one of the segment's writers.
 #[derive(Debug)]
 struct Open {
     segment: Arc<Segment>,
@@ -164,15 +168,15 @@ struct Open {
 }
 
 impl Lane {
-    /// Continues to write a segment at its end.
+    /// Resumes appending to a segment at offset `end`.
     pub fn resume(&self, segment: &Arc<Segment>, end: u32) {
         *self.open.lock() = Some(Open::new(Arc::clone(segment), end));
     }
 
-    /// Writes complete blocks, one after the other. They are not durable yet. Returns their places in order.
+    /// Appends complete blocks without syncing them. Returns their locations in order.
     ///
     /// # Errors
-    /// Those of the disk; none of the blocks is stored then.
+    /// I/O errors of the disk. After an error none of the blocks is stored.
     pub fn append(&self, store: &Arc<Store>, blocks: &[Whole]) -> Result<(Hold, Vec<Location>), StoreError> {
         let room = blocks.iter().map(|block| record_bytes_max(block.record.size)).sum();
         let mut slot = self.open.lock();
@@ -204,7 +208,8 @@ impl Lane {
         }
         if let Err(error) = segment.file.write_all(&bytes, u64::from(start)) {
             if segment.file.truncate(u64::from(start)).is_err() {
-                // There may be unused records after its end, which the next opening will find.
+                // Unused records may remain after the segment's end. They are found when the disk is next
+                // opened.
                 Lane::close(&mut slot, store);
             }
             return Err(io_error("write blocks")(error));
@@ -214,10 +219,10 @@ impl Lane {
         Ok((hold, places))
     }
 
-    /// Allocates room for a block that will stream, and writes its header.
+    /// Reserves space for a streamed block, and writes its header.
     ///
     /// # Errors
-    /// Those of the disk.
+    /// I/O errors of the disk.
     pub fn reserve(&self, store: &Arc<Store>, record: Record) -> Result<(Hold, Location), StoreError> {
         let mut slot = self.open.lock();
         let open = Lane::with_room(&mut slot, store, record_bytes_max(record.size))?;
@@ -228,8 +233,8 @@ impl Lane {
         let place = Location { segment: segment.number, offset, size: record.size, crc: record.crc };
         store.allocate_apart(&segment, place, offset);
         if store.is_hard_disk() {
-            // ext4 would place a header that is written first apart from its block, which costs each read a second seek. The caller
-            // allocates again, and handles a failure.
+            // Allocate first, because ext4 would otherwise place the header apart from its block, which costs
+            // each read a second seek. The caller allocates again, and handles a failure.
             let _ = segment.file.allocate(u64::from(offset), extent.bytes(), true);
         }
         let header = record.encode(store.seal_key(), segment.number, u64::from(offset));
@@ -243,7 +248,7 @@ impl Lane {
     /// Seals the open segment early if it is worth compacting, because only sealed segments are compacted.
     ///
     /// # Errors
-    /// Those of the disk. The segment stays open then, so that a later call can try again.
+    /// I/O errors of the disk. The segment then stays open, so that a later call can try again.
     pub fn seal_if_wasteful(&self, store: &Store, is_eager: bool) -> Result<(), StoreError> {
         let mut slot = self.open.lock();
         let Some(Open { segment, end }) = &*slot else { return Ok(()) };
@@ -266,7 +271,7 @@ impl Lane {
         }
     }
 
-    /// The open segment, or a new one if that has no room.
+    /// Returns the open segment, or a new segment if the open one is full.
     fn with_room<'a>(
         slot: &'a mut Option<Open>,
         store: &Arc<Store>,

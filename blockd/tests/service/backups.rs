@@ -1,4 +1,4 @@
-//! The folder `backup` of a disk.
+//! Tests of a disk's `backup` directory.
 
 use std::fs;
 use std::path::Path;
@@ -28,7 +28,7 @@ fn delete(names: &[String]) -> Op {
     Op::Delete(pb::BackupNames { names: names.to_vec() })
 }
 
-/// To the daemon's first disk.
+/// Sends a backup request for the daemon's first disk.
 async fn send(daemon: &Daemon, pass: Option<String>, op: Op) -> Result<pb::BackupFilesReply, tonic::Status> {
     let block_service = daemon.stats().await[0].id;
     let mut request =
@@ -164,7 +164,7 @@ async fn a_failed_put_leaves_nothing_and_does_not_count_against_the_disk() {
     let report = report(&daemon);
     assert_eq!((report.problem.as_str(), report.io_errors, report.backup_bytes), ("", 0, 100_000));
 
-    // A disk that has vanished is not an empty place.
+    // A vanished disk must not look like a disk without backups.
     fs::remove_dir_all(&path).unwrap();
     for op in [Op::List(String::new()), Op::Get(name(1)), put(&name(2), &bytes)] {
         assert_eq!(ask(&daemon, op).await, Err(BlockError::DiskLost));

@@ -1,4 +1,4 @@
-//! Requests about several blocks, over real gRPC on loopback.
+//! Tests of batch requests, over real gRPC on loopback.
 
 use std::io::Read;
 use std::os::unix::fs::FileExt;
@@ -26,7 +26,7 @@ async fn blocks_of_several_disks_go_in_and_come_out_together() {
     for ((id, block, bytes), result) in all.iter().zip(proofs) {
         assert_eq!(result, Ok(proof(id, *block, bytes)));
     }
-    // The same writes again give the same proofs.
+    // Repeating the writes returns the same proofs.
     let proofs =
         daemon.write_many(all.iter().map(|(id, block, bytes)| whole(id, *block, bytes)).collect()).await;
     assert!(
@@ -137,7 +137,7 @@ async fn requests_that_are_too_much_are_refused_as_a_whole() {
     daemon.stop().await;
 }
 
-/// A disk whose syncs take a while.
+/// Returns the settings of a disk whose syncs are delayed by `delay`.
 fn slow(path: &Path, delay: Duration) -> eggs_blockd::DiskConfig {
     let faults = Arc::new(Faults::default());
     faults.set(vec![Fault { on: Doing::Sync, file: ".seg", delay, error: None, times: u32::MAX }]);
@@ -145,7 +145,7 @@ fn slow(path: &Path, delay: Duration) -> eggs_blockd::DiskConfig {
     eggs_blockd::DiskConfig { options, ..disk(path) }
 }
 
-/// A daemon in a process of its own: this program again, with the folder of its disks in [`FOLDER`].
+/// A daemon in a separate process: this test binary, run again with the directory of its disks in [`FOLDER`].
 struct Alone {
     process: std::process::Child,
     address: String,
@@ -176,7 +176,7 @@ impl Alone {
         Alone { process, address }
     }
 
-    /// Runs that process until it should end, or until the process that started it has ended.
+    /// Runs the daemon in the child process until the parent stops it or exits.
     async fn run(daemon: Daemon, folder: &Path) {
         std::fs::write(folder.join("new"), &daemon.address).unwrap();
         std::fs::rename(folder.join("new"), folder.join("address")).unwrap();
@@ -184,7 +184,7 @@ impl Alone {
         daemon.stop().await;
     }
 
-    /// The most memory it ever had.
+    /// Returns the peak resident memory of the process.
     fn peak_bytes(&self) -> usize {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.process.id())).unwrap();
         let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
@@ -209,7 +209,7 @@ async fn many_clients_of_a_slow_disk_are_told_to_come_back_and_memory_is_bounded
     let [slow, well] = ["slow", "well"].map(|name| identity(folder.path().join(name)));
     let before = daemon.peak_bytes();
     let clients: Vec<_> = (0..8).map(|_| client(&daemon.address)).collect();
-    // The clients send three times as much at once as the service may hold.
+    // The clients concurrently send three times as much as the service may hold.
     const BYTES: usize = 6 << 20;
     let bytes = contents(1, BYTES);
     let mut tasks = tokio::task::JoinSet::new();
@@ -218,7 +218,7 @@ async fn many_clients_of_a_slow_disk_are_told_to_come_back_and_memory_is_bounded
         tasks.spawn(async move { write_many(&client, vec![block]).await.remove(0) });
     }
     let begun = Instant::now();
-    // Another disk is not affected: it answers, if only with "busy".
+    // The healthy disk still responds, although sometimes only with "busy".
     let mut other = Vec::new();
     while other.len() < 3 && begun.elapsed() < Duration::from_secs(60) {
         let block = whole(&well, block(1000 + other.len() as u64), &contents(2, 1000));
@@ -238,7 +238,8 @@ async fn many_clients_of_a_slow_disk_are_told_to_come_back_and_memory_is_bounded
     assert!(written > 0 && busy > 0);
     let grown = daemon.peak_bytes() - before;
     println!("{} MiB more", grown >> 20);
-    // The limit of `limits.rs`: twice what is held, messages that are not whole yet, and what waits in the connections.
+    // The limit from `limits.rs`: twice the held contents, plus incomplete messages, plus the data that waits
+    // in the connections.
     let most = 2 * BATCHES_BYTES_MAX + BATCHES_RECEIVED_MAX * BYTES + clients.len() * (8 << 20);
     assert!(grown < most, "{grown} bytes, at most {most}");
     daemon.stop();

@@ -1,4 +1,4 @@
-//! Disks that are missing, foreign, full, damaged or busy, and the other disks beside them.
+//! Tests with disks that are missing, foreign, full, damaged or busy, and of the effect on the other disks.
 
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -13,7 +13,8 @@ use eggs_proto::{BlockError, ClusterId};
 use rustix::io::Errno;
 use tokio_stream::StreamExt;
 
-/// The delay of an operation that hangs until the test clears the faults. It is longer than any wait for a condition.
+/// The delay of an operation that hangs until the test clears the faults. It is longer than any wait for a
+/// condition.
 const HANGS: Duration = Duration::from_secs(120);
 
 fn lost(stats: &[eggs_proto::pb::BlockServiceStats]) -> Vec<bool> {
@@ -42,7 +43,8 @@ async fn a_lost_disk_is_reported_and_recovers_beside_the_others() {
     assert_eq!(daemon.fetch(&b, block(1), 0, 100_000).await, Ok(bytes.clone()));
     assert!(daemon.service.health()().is_ok());
 
-    // An empty folder in the disk's place, as when it is not mounted. The service must not make a new disk in it.
+    // Put an empty directory at the disk's path, as if the disk were not mounted. The service must not format
+    // a new disk there.
     std::fs::create_dir(&paths[0]).unwrap();
     let looked_again = daemon.until(|stats| stats[0].problem.contains("not formatted")).await;
     assert_eq!(lost(&looked_again), [true, false]);
@@ -65,7 +67,7 @@ async fn a_disk_is_lost_at_the_first_failure() {
     let bytes = contents(1, 100_000);
     daemon.write(write(&a, block(1), &bytes)).await.unwrap();
     std::fs::remove_dir_all(&path).unwrap();
-    // This does not depend on the monitor's next check.
+    // The loss is detected without waiting for the monitor's next check.
     assert_eq!(daemon.write(write(&a, block(2), &bytes)).await, Err(BlockError::DiskLost));
     assert_eq!(daemon.fetch(&a, block(1), 0, 1).await, Err(BlockError::DiskLost));
     assert!(daemon.service.health()().is_err());
@@ -105,7 +107,8 @@ async fn a_disk_that_should_exist_and_does_not_is_lost_not_new() {
         let service = open(paths.iter().map(expected).collect());
         assert_eq!(service.registration("here:1").block_services.len(), 1);
         service.stop().await;
-        // As the only disk it is refused; beside another one it is served as lost.
+        // A damaged disk prevents startup if it is the only disk. Alongside a healthy disk it is treated as
+        // lost.
         assert!(refusal(vec![disk(&paths[0])]).contains("damaged"));
         let service = open(paths.iter().map(disk).collect());
         assert_eq!(service.registration("here:1").block_services.len(), 1);
@@ -114,7 +117,7 @@ async fn a_disk_that_should_exist_and_does_not_is_lost_not_new() {
     }
 }
 
-/// Every file under a folder with its contents.
+/// Returns every file under a directory, with its contents.
 fn tree(path: &Path) -> Vec<(std::path::PathBuf, Vec<u8>)> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(path).unwrap() {
@@ -253,7 +256,7 @@ async fn a_damaged_block_is_never_passed_off_as_good() {
     let file = std::fs::File::options().write(true).open(path).unwrap();
     file.write_all_at(b"rot", u64::from(extent.data_at) + 1_500_000).unwrap();
     assert_eq!(daemon.fetch(&identity, block(1), 0, 2 << 20).await, Err(BlockError::Corrupt));
-    // Every page has its checksum, so only the damaged parts are refused.
+    // Every page has its own checksum, so only reads of the damaged parts fail.
     assert_eq!(daemon.fetch(&identity, block(1), 1 << 20, 1 << 20).await, Err(BlockError::Corrupt));
     assert_eq!(daemon.fetch(&identity, block(1), 0, 1 << 20).await.unwrap(), bytes.slice(..1 << 20));
     file.set_len(u64::from(extent.end) - 100).unwrap();
@@ -305,7 +308,8 @@ async fn a_disk_that_does_not_end_its_writes_is_lost_until_it_does() {
     let meanwhile = async {
         let stats = daemon.until(|stats| lost(stats) == [true, false]).await;
         assert!(stats[0].problem.contains("end of a write"), "{}", stats[0].problem);
-        // Requests that share this disk's writes would wait with them. Those that can go elsewhere are refused at once.
+        // Requests for this disk would wait behind the hung write, so they are rejected immediately and can
+        // go to another disk.
         assert_eq!(daemon.write(write(&a, block(3), &bytes)).await, Err(BlockError::DiskLost));
         assert_eq!(daemon.write(write(&b, block(3), &bytes)).await, Ok(proof(&b, block(3), &bytes)));
         faults.clear();
@@ -317,7 +321,8 @@ async fn a_disk_that_does_not_end_its_writes_is_lost_until_it_does() {
     daemon.stop().await;
 }
 
-/// A disk whose opening hangs at its journal, until the faults are cleared.
+/// Returns the settings of a disk that hangs while reading its journal during opening, until the faults are
+/// cleared.
 fn hangs_in_opening(path: &Path, open_max: Duration) -> (DiskConfig, Arc<Faults>) {
     let faults = Arc::new(Faults::default());
     faults.set(vec![Fault { on: Doing::Read, file: "journal", delay: HANGS, error: None, times: 1 }]);
@@ -338,7 +343,7 @@ async fn a_start_goes_on_without_a_disk_that_takes_long_to_open() {
 
     let (slow, faults) = hangs_in_opening(&paths[0], Duration::from_millis(200));
     let daemon = Daemon::start(vec![slow, disk(&paths[1])]).await;
-    // On a busy machine the start goes on without the other disk, too.
+    // On a busy machine, startup may also continue without the healthy disk, so wait for it.
     daemon.until(|stats| lost(stats) == [false, false] && !stats[1].read_only).await;
     daemon.write(write(&b, block(1), &bytes)).await.unwrap();
     let told = daemon.service.registration("here:1").block_services;
@@ -399,7 +404,7 @@ async fn what_the_process_lacks_is_not_held_against_a_disk() {
 async fn a_disk_that_the_process_cannot_open_yet_is_served_later_and_never_lost() {
     let folder = tempfile::tempdir().unwrap();
     open(vec![disk(folder.path())]).stop().await;
-    // The journal is written again when the disk is opened.
+    // Removing the journal forces it to be rewritten when the disk is opened.
     std::fs::remove_file(folder.path().join("journal")).unwrap();
     let faults = Arc::new(Faults::default());
     let delay = Duration::ZERO;

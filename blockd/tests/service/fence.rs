@@ -1,4 +1,4 @@
-//! Disks that a restored cluster takes over (BK-5).
+//! Tests of a restored cluster taking over disks (BK-5).
 
 use std::fs;
 use std::path::Path;
@@ -42,7 +42,7 @@ async fn a_restore_reads_a_disk_and_takes_it_from_the_old_cluster() {
     assert_eq!(offline.list().await, Ok(vec![name(1)]));
     assert_eq!(offline.get(&name(1)).await, Ok(bytes.clone()));
     assert_eq!(offline.get(&name(2)).await, Err(PlaceError::Missing));
-    // Restores that were killed, one of them while it wrote, and repeated.
+    // Simulate restores that were killed and repeated. One was killed while writing the identity.
     fs::write(path.join("identity.new"), "half").unwrap();
     for restores in [1, 1, 2] {
         offline.take_over(restored(restores)).unwrap();
@@ -60,7 +60,7 @@ async fn a_restore_reads_a_disk_and_takes_it_from_the_old_cluster() {
     assert!(old.contains("was taken over by a restore"), "{old}");
     assert!(!beside.path().join("new").exists());
 
-    // The records have the old id, and are found without the journal, too.
+    // The records still carry the old cluster id, and must be found even without the journal.
     fs::remove_file(path.join("journal")).unwrap();
     let cluster = known_cluster(&[disk(path)]).unwrap();
     assert_eq!(cluster, restored(2).cluster);
@@ -81,7 +81,8 @@ async fn a_restore_reads_a_disk_and_takes_it_from_the_old_cluster() {
     assert!(matches!(try_when_free(path), Err(OfflineError::Newer(_))));
 }
 
-/// A program that another test starts has this process's locks for a moment.
+/// Opens a disk, retrying while it is locked. A child process that another test spawns briefly inherits this
+/// process's locks.
 fn try_when_free(path: &Path) -> Result<OfflineDisk, OfflineError> {
     for _ in 0..12_000 {
         match OfflineDisk::open(path) {
@@ -126,7 +127,7 @@ async fn a_restored_cluster_takes_over_the_disks_that_it_lists() {
         assert!(!folder.path().join("new").exists());
     }
 
-    // One disk is mounted while the daemon runs.
+    // Simulate a disk that is mounted only after the daemon has started.
     let aside = folder.path().join("aside");
     fs::rename(late, &aside).unwrap();
     let _daemon = Running(command(folder.path(), &address, &["first", "late", "unlisted"]).spawn().unwrap());

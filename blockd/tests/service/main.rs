@@ -1,4 +1,4 @@
-//! The block service on loopback, with real folders as its disks.
+//! Tests of the block service on loopback, with real directories as its disks.
 
 mod backups;
 mod batches;

@@ -1,4 +1,4 @@
-//! What a block service reports to shuckle, and a whole run of the daemon's program.
+//! Tests of a block service's reports to shuckle (the registry), and end-to-end runs of the daemon binary.
 
 use std::os::fd::IntoRawFd as _;
 use std::path::Path;
@@ -19,7 +19,7 @@ use eggs_proto::pb::registry_service_server::{RegistryService, RegistryServiceSe
 use eggs_proto::{BlockError, ClusterId, RegistryError, ServiceError, flags, pb};
 use tonic::{Request, Response, Status};
 
-/// A shuckle that accepts everything except the disks and secrets that it is told to refuse.
+/// A fake registry that accepts everything, except the disks and secrets that it is configured to reject.
 #[derive(Clone)]
 pub struct FakeShuckle {
     cluster: ClusterId,
@@ -193,7 +193,8 @@ async fn a_new_disk_that_hangs_does_not_keep_the_others_from_being_heard_of() {
     service.stop().await;
 }
 
-/// A pipe. A program that opens it for writing, as when it makes a disk, hangs until this is dropped.
+/// A named pipe. A process that opens it for writing, as when it formats a disk, hangs until this value is
+/// dropped.
 struct Pipe(std::path::PathBuf);
 
 impl Pipe {
@@ -205,7 +206,7 @@ impl Pipe {
 
 impl Drop for Pipe {
     fn drop(&mut self) {
-        // It stays open until the process ends, for programs that open it later.
+        // Leave the pipe open until the process exits, so that later attempts to open it do not hang.
         if let Ok(file) = std::fs::File::options().read(true).write(true).open(&self.0) {
             let _ = file.into_raw_fd();
         }
@@ -235,7 +236,8 @@ async fn a_disk_that_the_cluster_refuses_is_not_served_and_the_others_are() {
     assert_eq!(daemon.write(write(&a, block(1), &bytes)).await, Err(BlockError::DiskLost));
     daemon.write(write(&b, block(1), &bytes)).await.unwrap();
 
-    // The other process that had the disk is gone, so the cluster accepts it and it is served again.
+    // Once the other process that served the disk has exited, the cluster accepts the disk and it is served
+    // again.
     shuckle.refused.lock().unwrap().clear();
     shuckle.hears(|heard| heard.block_services.len() == 2).await;
     for _ in 0..2000 {
@@ -296,7 +298,7 @@ async fn a_foreign_disk_is_named_and_the_others_are_served() {
     }
     let line = said.lines().find(|line| line.contains("another cluster")).unwrap_or_else(|| panic!("{said}"));
     assert!(line.contains("/foreign") && line.contains("ERROR"), "{line}");
-    // As the only disk, it ends the daemon.
+    // If the foreign disk is the only disk, the daemon exits.
     let (code, said) = refused(command(folder.path(), &address, &["foreign"])).await;
     assert_eq!((code, said.contains("/foreign: it belongs to another cluster")), (Some(1), true), "{said}");
 }
@@ -320,7 +322,7 @@ pub async fn refused(mut command: Command) -> (Option<i32>, String) {
     (status.code(), String::from_utf8(stderr).unwrap())
 }
 
-/// Ends the daemon when the test ends, however that happens.
+/// A running daemon, which is killed when the test ends for any reason.
 pub struct Running(pub Child);
 
 impl Running {
@@ -369,19 +371,21 @@ async fn the_daemon_formats_serves_survives_kill_and_stops() {
         client(&heard.address).write(tokio_stream::iter(write(&disk, block(1), &bytes))).await.unwrap();
     assert!(matches!(written.into_inner().result, Some(pb::write_block_reply::Result::Proof(_))));
 
-    // A second one on the same disks; a port in use; disks of another cluster.
+    // Startup failures: a second daemon on the same disks, a port that is in use, and disks of another
+    // cluster.
     let (code, said) = refused(command(folder.path(), &address, &["0"])).await;
     assert_eq!((code, said.contains("in use by another process")), (Some(1), true), "{said}");
     let mut taken = command(folder.path(), &address, &["2"]);
     taken.args(["--listen", &heard.address]);
-    // Clap refuses a flag that is given twice.
+    // Clap rejects a flag that is given twice.
     assert_eq!(refused(taken).await.0, Some(2));
     let (_, elsewhere) = FakeShuckle::start(ClusterId([8; 16]), Default::default()).await;
     let (code, said) = refused(command(folder.path(), &elsewhere, &["0", "2"])).await;
     assert_eq!((code, said.contains("cluster")), (Some(1), true), "{said}");
     assert!(!folder.path().join("2").exists());
 
-    // The daemon is killed while a block arrives. The proven block stays, and the other one leaves nothing.
+    // Kill the daemon while a block is arriving. The acknowledged block survives, and the incomplete block
+    // leaves no trace.
     let half = write(&disk, block(2), &bytes)[..2].to_vec();
     let mut writer = client(&heard.address);
     let stream = tokio_stream::StreamExt::chain(tokio_stream::iter(half), tokio_stream::pending());
@@ -428,11 +432,12 @@ async fn formatted_disks_are_served_while_shuckle_is_away() {
     let folder = tempfile::tempdir().unwrap();
     Secret::create(&folder.path().join("secret")).unwrap();
     open(vec![disk(folder.path().join("0"))]).stop().await;
-    // It accepts connections and sends nothing, so the port stays ours until shuckle is back.
+    // This listener accepts connections but never replies, which simulates an unavailable shuckle and keeps
+    // the port reserved.
     let silent = server::bind("127.0.0.1:0".parse().unwrap()).await.unwrap();
     let address = silent.local_addr().unwrap().to_string();
     let daemon = Running(command(folder.path(), &address, &["0"]).spawn().unwrap());
-    // A disk that is served is open, and so it is locked.
+    // A disk that is being served is locked.
     let path = folder.path().join("0");
     for _ in 0..4000 {
         if std::fs::File::open(&path).unwrap().try_lock().is_err() {

@@ -1,4 +1,4 @@
-//! The block service over real gRPC on loopback, with good and hostile callers.
+//! Tests of the block service over real gRPC on loopback, with well-behaved and hostile callers.
 
 use std::time::Duration;
 
@@ -29,12 +29,12 @@ async fn blocks_go_in_come_out_and_are_erased() {
     }
     let stats = daemon.until(|stats| stats[0].blocks == 4).await;
     assert_eq!(stats[0].id, identity.service.0);
-    // Small blocks with a little around them, large ones from page to page.
+    // Allow for overhead: small blocks have a short header, and large blocks are aligned to pages.
     let bytes = 1 + 4096 + (1 << 20) + 1 + (5 << 20);
     assert!((bytes..bytes + 2 * 8192 + bytes / 1000 + 1000).contains(&stats[0].used_bytes), "{stats:?}");
     assert!(stats[0].available_bytes > 0 && stats[0].available_bytes < stats[0].capacity_bytes);
 
-    // The same certificate again gives the same proof, with or without the data.
+    // Repeating a write with the same certificate returns the same proof, with or without the data.
     let again = write(&identity, block(4), &contents(4, 5 << 20));
     assert_eq!(
         daemon.write(again[..1].to_vec()).await,
@@ -173,7 +173,7 @@ async fn messages_and_bytes_that_are_none_hurt_only_their_sender() {
     let daemon = Daemon::start(vec![disk(folder.path())]).await;
     let identity = identity(folder.path());
     let bytes = contents(1, 100_000);
-    // Larger than any message may be: gRPC itself refuses it.
+    // This message exceeds the size limit, so gRPC itself rejects it.
     let start = start(&identity, block(1), BLOCK_BYTES_MAX, 0);
     let messages = tokio_stream::iter(vec![message(Part::Start(start)), data(vec![0; 9 << 20])]);
     let reply = daemon.client.clone().write(messages).await;
@@ -205,11 +205,12 @@ async fn a_refusal_does_not_wait_for_the_data() {
     let identity = identity(folder.path());
     let mut start = start(&identity, block(1), BLOCK_BYTES_MAX, 1);
     start.certificate = vec![1; 16].into();
-    // The data never ends.
+    // The stream never ends.
     let messages = tokio_stream::iter(vec![message(Part::Start(start))]).chain(tokio_stream::pending());
     assert_eq!(daemon.write_stream(messages).await, Err(BlockError::BadCertificate));
 
-    // More data than fits any window, of which the service needs nothing.
+    // Repeat a write with more data than fits in any flow control window. The service replies without needing
+    // the data.
     let bytes = contents(1, 1 << 20);
     daemon.write(write(&identity, block(1), &bytes)).await.unwrap();
     let again = write(&identity, block(1), &bytes)[..1].to_vec();
@@ -243,7 +244,7 @@ async fn a_writer_that_goes_away_leaves_nothing() {
         client.write(messages).await.map(drop)
     });
     wait_for(1).await;
-    // Until then, the first writer has the block.
+    // The first writer holds the block until it disconnects.
     assert_eq!(daemon.write(write(&identity, block(1), &bytes)).await, Err(BlockError::Busy));
     assert_eq!(daemon.erase(erase(&identity, block(1))).await, Err(BlockError::Busy));
     writing.abort();

@@ -29,12 +29,12 @@ pub fn open(disks: Vec<DiskConfig>) -> Service {
     Service::open(Config { cluster: CLUSTER, disks }).unwrap()
 }
 
-/// Why the disks cannot be served.
+/// Returns the error message from opening disks that cannot be served.
 pub fn refusal(disks: Vec<DiskConfig>) -> String {
     Service::open(Config { cluster: CLUSTER, disks }).unwrap_err().to_string()
 }
 
-/// The identity of the disk at `path`.
+/// Reads the identity of the disk at `path`.
 pub fn identity(path: impl AsRef<Path>) -> Identity {
     Identity::decode(&std::fs::read(path.as_ref().join("identity")).unwrap()).unwrap()
 }
@@ -53,7 +53,7 @@ pub async fn write_many(
     let request = pb::WriteBlocksRequest { header: Some(header()), blocks };
     let reply = match client.clone().write_many(request).await {
         Ok(reply) => reply.into_inner(),
-        // The service refused it without reading it.
+        // The service rejected the request without reading it.
         Err(status) if status.code() == tonic::Code::ResourceExhausted => {
             return vec![Err(BlockError::Busy); count];
         }
@@ -155,7 +155,7 @@ impl Daemon {
         }
     }
 
-    /// The file a block lies in, and where in it.
+    /// Returns the segment file of a block, and the block's extent in that file.
     pub fn place(&self, disk: &Identity, block: BlockId) -> (std::path::PathBuf, Extent) {
         self.service.place_of(disk.service, block).unwrap()
     }
@@ -224,7 +224,7 @@ pub fn block(n: u64) -> BlockId {
     BlockId::new(ShardId(n as u8), n)
 }
 
-/// Bytes without a pattern that repeats.
+/// Returns deterministic bytes with no repeating pattern.
 pub fn contents(seed: u64, length: usize) -> Bytes {
     let byte =
         |i: u64| (i ^ (seed << 40)).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(23).wrapping_mul(5) >> 40;
@@ -251,7 +251,7 @@ pub fn data(bytes: impl Into<Bytes>) -> pb::WriteBlockRequest {
     message(Part::Data(bytes.into()))
 }
 
-/// All the messages of a good write.
+/// Returns all messages of a valid write.
 pub fn write(disk: &Identity, block: BlockId, bytes: &Bytes) -> Vec<pb::WriteBlockRequest> {
     let start = start(disk, block, bytes.len() as u32, crc32fast::hash(bytes));
     let mut messages = vec![message(Part::Start(start))];

@@ -55,8 +55,8 @@ impl Op {
         !matches!(self, Op::Release | Op::Unlock)
     }
 
-    /// Whether it fails without being named. The kernel repeats a failed look-up, and then no longer knows the path of a working
-    /// directory below it, which no network does.
+    /// Whether it fails without being named. The kernel repeats a failed look-up, and then no longer knows
+    /// the path of a working directory below it, which no network does.
     pub(crate) fn is_dropped(self) -> bool {
         self.can_fail() && self != Op::Lookup
     }
@@ -100,7 +100,8 @@ const PLAUSIBLE: &[(&str, Ops)] = &[
 pub struct Glob(Pattern);
 
 impl Glob {
-    /// Whether it matches the path or a directory above it, whole or by its last name. `*` also matches slashes.
+    /// Whether it matches the path or a directory above it, whole or by its last name. `*` also matches
+    /// slashes.
     pub fn covers(&self, path: &Path) -> bool {
         let matches = |text: &OsStr| self.0.matches(text.as_encoded_bytes());
         path.ancestors().any(|path| matches(path.as_os_str()) || path.file_name().is_some_and(matches))

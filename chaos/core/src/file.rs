@@ -14,7 +14,8 @@ pub struct ClientId(pub u16);
 
 /// A file, directory or link. Programs see it as the number of the inode.
 ///
-/// The number is the same in every run of a program, whatever the backing's inodes and the program's temporary names are.
+/// The number is the same in every run of a program, whatever the backing's inodes and the program's
+/// temporary names are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct FileId(pub u64);
 
@@ -27,7 +28,8 @@ impl FileId {
         FileId((u64::from(client.0) + 1) << 32 | u64::from(count))
     }
 
-    /// Of a file that no client has made. Bit 52 keeps it apart from the others, and JSON readers still get it exactly.
+    /// Of a file that no client has made. Bit 52 keeps it apart from the others, and JSON readers still get
+    /// it exactly.
     pub fn found(directory: FileId, name: &[u8]) -> FileId {
         FileId(hash(directory.0, name) >> 12 | 1 << 52)
     }

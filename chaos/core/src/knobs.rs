@@ -91,7 +91,8 @@ pub struct Knobs {
 }
 
 impl Knobs {
-    /// The knobs of a preset. Those of NFS are Linux's `acregmin`, `acdirmin` and `vm.dirty_expire_centisecs`.
+    /// The knobs of a preset. Those of NFS are Linux's `acregmin`, `acdirmin` and
+    /// `vm.dirty_expire_centisecs`.
     pub fn of(preset: Preset, seed: u64) -> Knobs {
         let times_ms = match preset {
             Preset::Classic => [1500, 1500, 800, 1200],

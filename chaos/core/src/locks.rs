@@ -1,4 +1,5 @@
-//! Locks on ranges of files. As on NFS, `flock` is a lock on the whole range, and conflicts with those of `fcntl`.
+//! Locks on ranges of files. As on NFS, `flock` is a lock on the whole range, and conflicts with those of
+//! `fcntl`.
 
 use std::collections::BTreeMap;
 

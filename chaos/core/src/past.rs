@@ -1,7 +1,8 @@
 //! What changes have replaced, and how far each client has seen them.
 //!
-//! The present is never kept: the backing has it. A client that has not seen a change gets what that change replaced, so every answer
-//! was true once (CH-2). A client sees the changes of one subject in their order, and never goes back.
+//! The present is never kept: the backing has it. A client that has not seen a change gets what that change
+//! replaced, so every answer was true once (CH-2). A client sees the changes of one subject in their order,
+//! and never goes back.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ffi::OsString;
@@ -164,7 +165,8 @@ impl Past {
         self.histories.values_mut()
     }
 
-    /// Whether a change that is visible at once must be kept: another client has the subject cached, or is behind already.
+    /// Whether a change that is visible at once must be kept: another client has the subject cached, or is
+    /// behind already.
     pub fn is_watched(&self, subject: &Subject, by: ClientId, now: Duration) -> bool {
         self.histories.get(subject).is_some_and(|history| {
             !history.changes.is_empty()

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use crate::{Asked, FileId, Op};
 
-/// A program may take this much longer for its next request than twice the recorded time. A busy machine needs that.
+/// A program may take this much longer for its next request than twice the recorded time. A busy machine
+/// needs that.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The requests of a trace, and whose turn it is. Clones share the requests, of which there may be millions.
@@ -33,7 +34,8 @@ impl Schedule {
         self.left.get(&kind(asked)).is_some_and(|left| *left > 0)
     }
 
-    /// Whether it is the turn of this request. A path that is nowhere in the trace counts as a random name, and stands for any other.
+    /// Whether it is the turn of this request. A path that is nowhere in the trace counts as a random name,
+    /// and stands for any other.
     pub fn is_next(&self, asked: &Asked) -> bool {
         self.next().is_some_and(|next| {
             (&next.client, next.op, next.file) == (&asked.client, asked.op, asked.file)

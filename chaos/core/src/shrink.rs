@@ -1,4 +1,5 @@
-//! Finds the few causes that a failure needs, by turning them off by halves (after Zeller and Hildebrandt's delta debugging, 2002).
+//! Finds the few causes that a failure needs, by turning them off by halves (after Zeller and Hildebrandt's
+//! delta debugging, 2002).
 
 use std::collections::BTreeSet;
 
@@ -6,8 +7,8 @@ use crate::Cause;
 
 /// Returns a subset of `causes` with which the failure stays, and from which no single one can be left out.
 ///
-/// `fails` runs the program with only some causes. If it fails, it returns those of them that came about. An error of `fails` ends
-/// the search, and is returned.
+/// `fails` runs the program with only some causes. If it fails, it returns those of them that came about. An
+/// error of `fails` ends the search, and is returned.
 ///
 /// # Errors
 /// Those of `fails`.

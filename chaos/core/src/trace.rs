@@ -89,7 +89,7 @@ pub struct Reason {
     pub cause: Option<Cause>,
 }
 
-/// What shrinking turns off as one: an injected failure, or all stale answers of one kind that a client gets about one file. It is the
-/// same in every run.
+/// What shrinking turns off as one: an injected failure, or all stale answers of one kind that a client gets
+/// about one file. It is the same in every run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Cause(pub u64);

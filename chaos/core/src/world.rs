@@ -1,4 +1,5 @@
-//! The clients of one backing, and what their rules have in common. The rules are in `names`, `contents` and `failures`.
+//! The clients of one backing, and what their rules have in common. The rules are in `names`, `contents` and
+//! `failures`.
 
 mod contents;
 mod failures;
@@ -84,7 +85,8 @@ impl World {
         Some(client)
     }
 
-    /// Changes the knobs of a client. Its faults count their calls from 1 again. What is cached or delayed keeps its time.
+    /// Changes the knobs of a client. Its faults count their calls from 1 again. What is cached or delayed
+    /// keeps its time.
     pub fn set(&mut self, client: ClientId, knobs: Knobs) {
         let client = &mut self.clients[usize::from(client.0)];
         (client.matched, client.knobs) = (vec![0; knobs.faults.len()], knobs);
@@ -161,7 +163,8 @@ impl World {
         }
     }
 
-    /// The client asks the server about a subject, unless it has it cached. Returns whether it has seen something new.
+    /// The client asks the server about a subject, unless it has it cached. Returns whether it has seen
+    /// something new.
     fn look(&mut self, call: &Call<'_>, subject: &Subject, ttl: Duration) -> bool {
         if self.is_covered(call) && !self.past.of(subject.clone()).cached_for(call.client, call.now).is_zero()
         {
@@ -188,7 +191,8 @@ impl World {
         }
     }
 
-    /// Notes the reason for an answer. Returns false if its cause is turned off: then the answer must be that of a disk.
+    /// Notes the reason for an answer. Returns false if its cause is turned off: then the answer must be that
+    /// of a disk.
     fn explain(&mut self, call: &Call<'_>, kind: &str, about: u64, text: String) -> bool {
         // Twelve bits fewer, so that JSON readers get it exactly.
         let cause = Cause(mix(hash(call.client.0.into(), kind.as_bytes()), about) >> 12);

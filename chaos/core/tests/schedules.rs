@@ -1,6 +1,8 @@
-//! Random schedules of three clients over a backing in memory, checked for CH-2 to CH-4. CH-1 is checked with real mounts.
+//! Random schedules of three clients over a backing in memory, checked for CH-2 to CH-4. CH-1 is checked with
+//! real mounts.
 //!
-//! The checker knows every version of every name and file, and nothing of the core. `EGGS_TEST_ROUNDS` asks for more seeds.
+//! The checker knows every version of every name and file, and nothing of the core. `EGGS_TEST_ROUNDS` asks
+//! for more seeds.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;

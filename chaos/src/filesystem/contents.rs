@@ -17,7 +17,7 @@ impl Filesystem {
     pub(super) fn stat(&mut self, call: &Call<'_>, caller: Caller) -> Result<Answer> {
         let truth = self.backing.stat(call.file)?;
         let mut seen = self.world.stat(call, truth);
-        // The kernel checks rights against this answer, and a former owner must not keep them.
+        // The kernel checks permissions against this answer, and a former owner must not keep its access.
         if caller.allow_other {
             (seen.mode, seen.uid, seen.gid) = (truth.mode, truth.uid, truth.gid);
         }
@@ -50,7 +50,8 @@ impl Filesystem {
         let written = self.change_bytes(call, &opened, former, range, || {
             retry_on_intr(|| pwrite(&opened, bytes, offset))
         })?;
-        // The backing does not do that for root. Set-gid without the group's right to execute means something else.
+        // Clear the set-id bits here, because the backing does not clear them for root. Set-gid without group
+        // execute permission has a different meaning, and is kept.
         let set_id = former.mode & if former.mode & 0o010 == 0 { 0o4000 } else { 0o6000 };
         if clears_set_id && set_id != 0 {
             let _ = self
@@ -100,8 +101,9 @@ impl Filesystem {
         Ok(Answer::Attributes(call.file, self.backing.stat(call.file)?))
     }
 
-    /// The kernel sends `O_TRUNC` as a truncation without a handle, after the open. That open file is used for it, because a cluster
-    /// would publish an empty version at the close of another.
+    /// Returns a writable file for a truncation without a handle, which is how the kernel sends `O_TRUNC`
+    /// after the open. Reuses the client's open file, because a cluster would publish an empty version when a
+    /// separate descriptor is closed.
     fn open_to_truncate(&mut self, call: &Call<'_>) -> Result<Arc<File>> {
         let writer = self.handles.values().find(|handle| {
             (handle.caller.client, handle.file) == (call.client, call.file) && writes(handle.flags)
@@ -118,14 +120,15 @@ impl Filesystem {
         self.earlier_error(handle)
     }
 
-    /// Fails once, if a write has failed unnoticed.
+    /// Returns the deferred error of an earlier write, if there is one, and clears it.
     pub(super) fn earlier_error(&mut self, handle: u64) -> Result<()> {
         let Some(errno) = self.handle(handle)?.error.take() else { return Ok(()) };
         self.world.remark(format!("{}, which is the error of an earlier write", errno_name(errno)));
         Err(errno)
     }
 
-    /// Lets `change` change a range of the file, and gives the core what was there if it wants that.
+    /// Runs `change`, which modifies a range of the file, and passes the previous bytes to the core if the
+    /// core needs them.
     fn change_bytes<T>(
         &mut self,
         call: &Call<'_>,
@@ -147,7 +150,7 @@ impl Filesystem {
     }
 }
 
-/// Reads `size` bytes, or those up to the end.
+/// Reads `size` bytes, or fewer at the end of the file.
 fn read_at(file: &File, offset: u64, size: usize) -> Result<Vec<u8>> {
     let mut bytes = Vec::with_capacity(size);
     while bytes.len() < size {

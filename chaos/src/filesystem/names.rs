@@ -1,4 +1,5 @@
-//! Requests about names. Each change is made in the backing at once, so it has one winner (CH-1).
+//! Requests about directory entries. Each change is applied to the backing immediately, so every race has
+//! exactly one winner (CH-1).
 
 use std::ffi::OsStr;
 
@@ -11,21 +12,23 @@ use super::Filesystem;
 use crate::backing::Backing;
 use crate::request::{Answer, Caller, New, Wanted};
 
-/// More names than fit into one answer to the kernel.
+/// Number of entries in one page of a listing. This is more than fit into one reply to the kernel.
 const PAGE: usize = 512;
 
 /// A directory, and a name in it.
 type NameIn<'a> = (FileId, &'a OsStr);
 
 impl Filesystem {
-    /// The attributes in the answer are the backing's. No program sees them, because the kernel asks again for each `stat`.
+    /// Looks up a name. The reply carries the backing's attributes. No program sees them, because the kernel
+    /// requests the attributes again for each `stat`.
     pub(super) fn lookup(&mut self, call: &Call<'_>, name: &OsStr) -> Result<Answer> {
         let truth = self.backing.find(call.file, name)?;
         let seen = self.world.lookup(call, name, truth.map(|(entry, _)| entry)).ok_or(Errno::NOENT)?;
         if truth.is_none_or(|(entry, _)| entry != seen) {
             match self.backing.stat(seen.file) {
                 Ok(former) => return Ok(Answer::Attributes(seen.file, former)),
-                // There were more removed files than descriptors to keep them.
+                // The removed file was dropped, because there were more removed files than descriptors to
+                // keep them open.
                 Err(_) => self.world.learn(call, call.file, name),
             }
         }
@@ -66,7 +69,8 @@ impl Filesystem {
         if let Some(opened) = opened {
             return Ok(Answer::Created(file, attributes, self.add_handle(caller, file, opened, flags)?));
         }
-        // Another client was first. Only the kernel can follow a link or check another user's rights: this makes it look again.
+        // Another client created the name first. Only the kernel can follow a symlink or check another user's
+        // permissions, so `ESTALE` makes it repeat the lookup.
         if !attributes.is_regular() || owner.0 != geteuid().as_raw() {
             return Err(Errno::STALE);
         }
@@ -86,7 +90,7 @@ impl Filesystem {
     pub(super) fn link(&mut self, call: &Call<'_>, name: &OsStr, target: FileId) -> Result<Answer> {
         self.change_names(call, &[(call.file, name)], Some(target), |backing| {
             let directory = backing.descriptor(call.file)?;
-            // What is followed is the link in /proc.
+            // `SYMLINK_FOLLOW` follows only the link in /proc.
             backing
                 .by_path(target, |path| fs::linkat(fs::CWD, path, directory, name, AtFlags::SYMLINK_FOLLOW))
         })?;
@@ -137,7 +141,8 @@ impl Filesystem {
         })
     }
 
-    /// Moves a file that is about to lose its name aside, if the client has it open and NFS would keep it. Returns that file.
+    /// Performs an NFS silly rename: if the client has the file open and NFS would keep it, renames the file
+    /// instead of letting it lose its name. Returns the renamed file.
     fn rename_silly(&mut self, call: &Call<'_>, place: NameIn<'_>) -> Result<Option<FileId>> {
         self.refuse_silly(call, place)?;
         let found =
@@ -161,7 +166,7 @@ impl Filesystem {
         Ok(())
     }
 
-    /// Removes the file of the call, if it was kept only because the client had it open.
+    /// Removes the call's file if it was silly-renamed and the client no longer has it open.
     pub(super) fn remove_silly(&mut self, call: &Call<'_>) {
         let key = (call.client, call.file);
         if self.sillies.contains_key(&key)
@@ -177,7 +182,8 @@ impl Filesystem {
         }
     }
 
-    /// Lets `change` change names, and tells the core what they led to before. `linked`: a file that gets one more name.
+    /// Runs `change`, which modifies directory entries, and tells the core what the names referred to before.
+    /// `linked` is a file that gains another name.
     fn change_names<T>(
         &mut self,
         call: &Call<'_>,

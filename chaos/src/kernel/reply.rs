@@ -1,4 +1,5 @@
-//! Answers, as the kernel wants them. It may cache none of them, because the core could not make those stale or give their reasons.
+//! Converts answers into replies to the kernel. The kernel may cache none of them, because the core could
+//! neither make cached answers stale nor report their reasons.
 
 use std::time::{Duration, SystemTime};
 
@@ -12,7 +13,7 @@ use crate::request::Answer;
 /// The size of reads and writes that `stat` suggests to programs.
 const BLOCK_BYTES: u32 = 128 << 10;
 
-/// Where the answer to a request goes. If it is dropped, the answer is `EIO`.
+/// The destination for a request's answer. If it is dropped, the request fails with `EIO`.
 #[derive(Debug)]
 pub(crate) enum Reply {
     Empty(fuser::ReplyEmpty),
@@ -26,7 +27,7 @@ pub(crate) enum Reply {
     Directory(fuser::ReplyDirectory),
     StatFs(fuser::ReplyStatfs),
     Lock(fuser::ReplyLock),
-    /// With the room that the program has. Without any, it asks for the size.
+    /// Includes the size of the program's buffer. A size of 0 asks for the size of the value.
     Xattr(fuser::ReplyXattr, u32),
 }
 

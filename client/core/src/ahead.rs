@@ -1,58 +1,61 @@
-//! Read-ahead: when the reads of an open file are a sequence, and how much to fetch before it is asked for.
+//! Read-ahead: detects sequential reads of an open file, and decides how much to prefetch.
 //!
-//! A program's own reads are a sequence if each begins where the last one ended ([`Ahead::read_in_order`]). The kernel asks a mount for
-//! several pieces at once, and not always in order. So its reads are one if each is near the end of those before ([`Ahead::read`]).
+//! A program's own reads form a sequence if each begins where the previous one ended
+//! ([`Ahead::read_in_order`]). The kernel sends a mount several reads concurrently, and not always in order,
+//! so those form a sequence if each is near the end of the earlier reads ([`Ahead::read`]).
 
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::Duration;
 
-/// A read belongs to the sequence if it is at most this many reads away from its end.
+/// Maximum distance from the end of a sequence, in read lengths, at which a read still belongs to the
+/// sequence.
 const NEAR: u64 = 8;
-/// Read-ahead begins with this read of a sequence.
+/// Number of sequential reads at which read-ahead begins.
 const READS_MIN: u32 = 3;
-/// What is fetched ahead is as long as what was read of the sequence, within these limits.
+/// Lower bound of the read-ahead window. The window equals the length read so far, up to `AHEAD_MAX`.
 const AHEAD_MIN: u64 = 1 << 20;
 const AHEAD_MAX: u64 = 32 << 20;
-/// A file up to this size is fetched whole at its second read in order.
+/// Size up to which a file is fetched whole on its second sequential read.
 const SHORT_FILE_BYTES: u64 = 8 << 20;
-/// Sequences that are followed in one version of a file.
+/// Maximum number of sequences that are tracked for one version of a file.
 const SEQUENCES_MAX: usize = 16;
-/// A sequence has ended if only others are read for this long.
+/// Time after which a sequence counts as ended if only other sequences are being read.
 const LEFT_AFTER: Duration = Duration::from_secs(2);
-/// A new stream fetches at least this many reads ahead.
+/// Minimum initial window of a new stream, in read lengths.
 const FIRST_WINDOW_READS: u64 = 4;
 
-/// A mount fetches ahead in pieces that are a multiple of this.
+/// Granularity of a mount's read-ahead. Every prefetched piece is a multiple of this size.
 pub const PIECE_MIN: u64 = 1 << 20;
-/// A piece costs a call to each of its blocks, however long it is.
+/// Maximum size of a prefetched piece. A piece costs one call for each of its blocks, however long it is.
 pub const PIECE_MAX: u64 = 8 << 20;
-/// What is fetched ahead has at least this many pieces, so that some arrive while others are read.
+/// Minimum number of pieces in the read-ahead window, so that some arrive while others are being read.
 const PIECES_AHEAD_MIN: u64 = 4;
 
-/// The length of the piece at `start`, for a sequence that is fetched `ahead` bytes ahead. A piece begins at a multiple of its length, so
-/// that it does not straddle the usual spans and stripes.
+/// Returns the length of the piece at `start`, for a read-ahead window of `ahead` bytes. A piece is aligned
+/// to its length, so that it does not straddle the usual spans and stripes.
 pub fn piece_bytes(start: u64, ahead: u64) -> u64 {
     let wanted = (ahead / PIECES_AHEAD_MIN).clamp(PIECE_MIN, PIECE_MAX);
     1 << wanted.ilog2().min(start.trailing_zeros()).max(PIECE_MIN.ilog2())
 }
 
-/// The reads of one open file.
+/// The read-ahead state of one open file.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Ahead {
     reads: u32,
-    /// Where the sequence began, and where it has come to.
+    /// The offset at which the sequence began. `end` is the offset that it has reached.
     began: u64,
     end: u64,
-    /// Of the last read.
+    /// The length of the most recent read.
     length: u64,
-    /// What may be fetched ahead, if that is more than usual.
+    /// The widened read-ahead window in bytes, which applies if it is larger than the usual window.
     wide_bytes: u64,
 }
 
 impl Ahead {
-    /// Takes in a read, and returns what should be in memory or on its way: from a little behind the sequence, for late reads, to
-    /// where it may get soon. `None`: nothing but what is read, since it is no sequence yet.
+    /// Records a read, and returns the range that should be in memory or in flight. The range starts slightly
+    /// behind the sequence, for reads that arrive late, and extends to where the sequence may get soon.
+    /// Returns `None` if the reads are not a sequence yet, so that nothing should be prefetched.
     pub fn read(&mut self, range: Range<u64>, file_size: u64) -> Option<Range<u64>> {
         let near = self.near_bytes(&range);
         let continues_start = self.reads == 1 && self.began == 0 && range.start == self.end;
@@ -64,7 +67,8 @@ impl Ahead {
         is_sequence.then(|| self.end.saturating_sub(near)..self.end.saturating_add(ahead).min(file_size))
     }
 
-    /// With a distance of its own for short reads, random ones in a small file would often look like a sequence.
+    /// Returns the distance within which a read counts as near. It scales with the read length, because with
+    /// a fixed distance, short random reads in a small file would often look like a sequence.
     fn near_bytes(&self, range: &Range<u64>) -> u64 {
         NEAR * range.end.saturating_sub(range.start).max(self.length)
     }
@@ -74,14 +78,16 @@ impl Ahead {
         range.start <= self.end.saturating_add(near) && range.end.saturating_add(near) >= self.end
     }
 
-    /// As [`Ahead::read`], for a reader whose bytes come from one stream. Returns how many bytes a new stream should fetch ahead at first.
+    /// Like [`Ahead::read`], but for a reader whose bytes come from one stream. Returns the initial
+    /// read-ahead window of a new stream, in bytes.
     pub fn read_in_order(&mut self, range: Range<u64>) -> Option<u64> {
         let window = AHEAD_MIN.max(FIRST_WINDOW_READS * (range.end - range.start));
         let continues = range.start == self.end;
         self.follow(range, continues).map(|()| window)
     }
 
-    /// Adds a read to the sequence, or begins a new one with it. `None`: the sequence is too short to read ahead.
+    /// Adds a read to the sequence, or starts a new sequence with it. Returns `None` if the sequence is too
+    /// short for read-ahead.
     fn follow(&mut self, range: Range<u64>, continues: bool) -> Option<()> {
         if self.reads == 0 || !continues {
             *self = Ahead { began: range.start, end: range.end, ..Ahead::default() };
@@ -93,10 +99,11 @@ impl Ahead {
     }
 }
 
-/// The reads of one version of a file, through all its handles. The kernel shares pages between them, and asks through any.
+/// The read sequences of one version of a file, across all its handles. The kernel shares pages between the
+/// handles, and may read through any of them.
 #[derive(Debug, Default)]
 pub struct Sequences {
-    /// The last read first.
+    /// The tracked sequences, most recently read first.
     recent: VecDeque<Sequence>,
 }
 
@@ -108,7 +115,8 @@ struct Sequence {
 }
 
 impl Sequences {
-    /// As [`Ahead::read`], for the sequence that the read belongs to. The sequences share `ahead_max`.
+    /// Like [`Ahead::read`], for the sequence that the read belongs to. The sequences share a total window of
+    /// `ahead_max` bytes.
     pub fn read(
         &mut self,
         range: Range<u64>,
@@ -116,7 +124,8 @@ impl Sequences {
         ahead_max: u64,
         now: Duration,
     ) -> Option<Range<u64>> {
-        // Random reads are often near one of many, so only the last read begins a sequence without meeting it exactly.
+        // A random read is often near one of many earlier reads. So a nearby read that is not exactly
+        // adjacent only continues the most recent read, or an established sequence.
         let belongs = |(at, Sequence { ahead, wanted, .. }): (usize, &Sequence)| {
             ahead.end == range.start || ahead.is_near(&range) && (at == 0 || wanted.is_some())
         };
@@ -130,7 +139,8 @@ impl Sequences {
         wanted
     }
 
-    /// Forgets those whose programs have gone elsewhere. `is_awaited` says whether a read waits for something in a range.
+    /// Forgets sequences that are no longer being read. `is_awaited` reports whether a read is waiting for
+    /// data in a range.
     pub fn forget_left(&mut self, now: Duration, is_awaited: impl Fn(&Range<u64>) -> bool) {
         self.recent.retain_mut(|sequence| {
             let Some(wanted) = &sequence.wanted else { return true };
@@ -141,7 +151,8 @@ impl Sequences {
         });
     }
 
-    /// The last read must wait. If its sequence is long, that is fetched further ahead from now on, up to `wide_bytes`.
+    /// Reports that the most recent read has to wait. If its sequence is long, its window grows from now on,
+    /// up to `wide_bytes`.
     pub fn widen(&mut self, wide_bytes: u64) {
         let Some(Sequence { ahead, .. }) = self.recent.front_mut() else { return };
         let read = ahead.end.saturating_sub(ahead.began);
@@ -150,7 +161,7 @@ impl Sequences {
         }
     }
 
-    /// What should stay in memory.
+    /// Returns the ranges that should stay in memory.
     pub fn wanted(&self) -> impl Iterator<Item = &Range<u64>> {
         self.recent.iter().filter_map(|sequence| sequence.wanted.as_ref())
     }
@@ -161,7 +172,7 @@ mod tests {
     use super::*;
 
     const SIZE: u64 = 1 << 40;
-    /// What the kernel asks for at a time, unless it is told to ask for more.
+    /// The kernel's default size of a read request.
     const REQUEST: u64 = 128 << 10;
 
     fn read(ahead: &mut Ahead, n: u64) -> Option<Range<u64>> {
@@ -172,7 +183,7 @@ mod tests {
     fn a_sequence_is_read_ahead_more_and_more() {
         let mut ahead = Ahead::default();
         assert_eq!((read(&mut ahead, 0), read(&mut ahead, 1)), (None, None));
-        // The kernel's requests change places.
+        // The kernel's requests arrive out of order.
         for n in [4, 2, 3, 7, 6, 5] {
             let range = read(&mut ahead, n).unwrap();
             assert_eq!(range.end - ahead.end, AHEAD_MIN, "{n}");

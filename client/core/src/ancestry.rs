@@ -1,44 +1,47 @@
-//! Finds out which directories lead up to the root, by the owner that each of them names.
+//! Determines which directories lead up to the root, by following the owner (parent) that each directory
+//! records.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use eggs_proto::InodeId;
 
-/// Where the way up from a directory ends.
+/// The end of the chain of ancestors of a directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum End {
     Root,
-    /// At a directory that is gone or lost.
+    /// The chain ends at a directory that is deleted or lost.
     Nowhere,
-    /// It leads back to a directory that is on it.
+    /// The chain forms a cycle.
     Round,
-    /// At this directory, whose owner is not known yet.
+    /// The chain ends at this directory, whose owner is not known yet.
     Unknown(InodeId),
 }
 
-/// Owners of directories.
+/// The known owners (parents) of directories.
 #[derive(Debug, Default)]
 pub struct Ancestry {
-    /// For each known directory one that is above it: at first its owner. Every look shortens the ways it takes, so that long ones are
-    /// walked seldom.
+    /// Maps each known directory to one of its ancestors, initially its owner. Every lookup compresses the
+    /// paths that it follows, so that long chains are rarely walked.
     above: BTreeMap<InodeId, InodeId>,
-    /// Directories whose owner is below them.
+    /// Directories whose owner is one of their own descendants.
     round: BTreeSet<InodeId>,
 }
 
 impl Ancestry {
-    /// Nothing is known but that these directories are lost: no name leads to them, whatever owner they name.
+    /// Creates an ancestry that knows only the `lost` directories. No name points to them, whichever owner
+    /// they record.
     pub fn new(lost: &BTreeSet<InodeId>) -> Ancestry {
         let above = lost.iter().map(|&directory| (directory, InodeId::NULL)).collect();
         Ancestry { above, round: BTreeSet::new() }
     }
 
-    /// How many directories are known.
+    /// Returns the number of known directories.
     pub fn known(&self) -> usize {
         self.above.len()
     }
 
-    /// `None`: the directory is gone. What was learned of a directory first counts.
+    /// Records the owner of a directory. An `owner` of `None` means that the directory no longer exists. Only
+    /// the first report for each directory counts.
     pub fn learn(&mut self, directory: InodeId, owner: Option<InodeId>) {
         if self.end(directory) != End::Unknown(directory) {
             return;
@@ -72,7 +75,7 @@ impl Ancestry {
     }
 }
 
-// The name of 0.2.0.
+// Alias for the type name of 0.2.0.
 #[doc(hidden)]
 pub use self::Ancestry as Ways;
 
@@ -82,7 +85,7 @@ mod tests {
 
     const LENGTH: u64 = 100_000;
 
-    /// Each directory is in the one before it, up to one that is in `owner`.
+    /// Builds a chain in which each directory is owned by the previous one, and the first by `owner`.
     fn chain(owner: Option<InodeId>, lost: &[u64]) -> Ancestry {
         let mut ways = Ancestry::new(&lost.iter().copied().map(InodeId).collect());
         for n in (2..=LENGTH).rev() {
@@ -98,7 +101,7 @@ mod tests {
         let mut ways = chain(Some(InodeId::ROOT), &[]);
         assert!((1..=LENGTH).all(|n| ways.end(InodeId(n)) == End::Root));
         assert_eq!((ways.end(InodeId::ROOT), ways.known() as u64), (End::Root, LENGTH));
-        // It was moved meanwhile.
+        // A later report for a directory that was moved in the meantime is ignored.
         ways.learn(InodeId(7), Some(InodeId(LENGTH)));
         assert_eq!(ways.end(InodeId(LENGTH)), End::Root);
         assert_eq!(chain(None, &[]).end(InodeId(LENGTH)), End::Nowhere);

@@ -1,4 +1,5 @@
-//! What the cache on a host's disk decides: which bytes are a hit, which spans get in, and which files go (ADR 0049).
+//! The decisions of the cache on a host's disk: which bytes are a hit, which spans are admitted, and which
+//! files are evicted (ADR 0049).
 
 use std::ops::Range;
 use std::time::Duration;
@@ -8,29 +9,32 @@ use eggs_proto::BlockId;
 use crate::crc::{Crc, join};
 use crate::span::{Body, StoredSpan};
 
-/// A full cache of which all was used within this time is being scanned: plain LRU would never hit.
+/// A full cache counts as being scanned if all its contents were used within this time. Plain LRU would never
+/// hit during a scan.
 pub const SCAN_WITHIN: Duration = Duration::from_secs(3600);
-/// Then one new span in this many gets in.
+/// Admission ratio during a scan: one in `ADMITTED_OF` new spans is admitted.
 const ADMITTED_OF: u32 = 8;
-/// Ages are told apart if they differ by about a tenth.
+/// Number of age buckets for each doubling of age. Ages are distinguished if they differ by about a tenth.
 const STEPS_PER_DOUBLING: u32 = 8;
 
-/// The bytes under one of the sums that follow a span in its file.
+/// Number of bytes covered by each of the checksums that follow a span in its cache file.
 const PAGE_BYTES: u32 = 4096;
 const SUM_BYTES: u32 = 4;
-/// Shorter spans have no sums: their cells are short, and the sums could take a page more.
+/// Minimum size of a span with page checksums. Shorter spans have short cells, and the checksums could take
+/// up an additional page.
 const SUMMED_SPAN_BYTES_MIN: u32 = 256 << 10;
 
 /// The file of a span in the cache: the span's bytes, and then a CRC-32 for each page of them, little-endian.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SpanFile {
-    /// The span's first block, which names the file.
+    /// The span's first block, whose id is the file's name.
     pub block: BlockId,
     pub span_bytes: u32,
 }
 
 impl SpanFile {
-    /// The sums of whole cells that begin at `offset`, and their place in the file. `None`: they get none.
+    /// Returns the file offset and the page checksums for whole cells that begin at `offset`, or `None` if
+    /// these cells get no checksums.
     pub fn sums(self, offset: u32, bytes: &[u8]) -> Option<(u32, Vec<u8>)> {
         let end = offset + bytes.len() as u32;
         if !self.has_sums() || !offset.is_multiple_of(PAGE_BYTES) || end > self.span_bytes {
@@ -44,27 +48,27 @@ impl SpanFile {
         self.span_bytes >= SUMMED_SPAN_BYTES_MIN
     }
 
-    /// Where the file has the sums of the pages that a range touches.
+    /// Returns the file range that holds the checksums of the pages which `range` touches.
     fn sums_of(self, range: Range<u32>) -> Range<u32> {
         let at = |page: u32| self.span_bytes + page * SUM_BYTES;
         at(range.start / PAGE_BYTES)..at(range.end.div_ceil(PAGE_BYTES))
     }
 }
 
-/// The places in a [`SpanFile`] that a small read needs.
+/// The ranges of a [`SpanFile`] that a small read needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pages {
     pub bytes: Range<u32>,
-    /// Those of all pages of their cells.
+    /// The range that holds the checksums of all pages in the cells being read.
     pub sums: Range<u32>,
 }
 
-/// Whole data cells of a span, without their padding. They are what the cache stores and checks.
+/// Whole data cells of a span, without their padding. This is the unit that the cache stores and checks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cells {
-    /// The span's first block, which names its file.
+    /// The span's first block, whose id is the name of the span's cache file.
     pub block: BlockId,
-    /// Counted from the beginning of the span.
+    /// The byte range of the cells, relative to the start of the span.
     pub range: Range<u32>,
     span_bytes: u32,
     cell_size: u32,
@@ -72,7 +76,7 @@ pub struct Cells {
 }
 
 impl Cells {
-    /// Those that a range touches. `None`: the range is empty, or the span has no blocks.
+    /// Returns the cells that `range` touches, or `None` if the range is empty or the span has no blocks.
     pub fn of(span: &StoredSpan, range: Range<u32>) -> Option<Cells> {
         let Body::Blocks { layout, blocks } = &span.body else { return None };
         let cell_size = layout.cell_size() as u32;
@@ -88,17 +92,18 @@ impl Cells {
         })
     }
 
-    /// The file in which the cache has them.
+    /// Returns the cache file that stores these cells.
     pub fn file(&self) -> SpanFile {
         SpanFile { block: self.block, span_bytes: self.span_bytes }
     }
 
-    /// Where the range for which they were chosen is in their bytes.
+    /// Returns the position of the originally requested `range` within the bytes of these cells.
     pub fn within(&self, range: &Range<u32>) -> Range<usize> {
         (range.start - self.range.start) as usize..(range.end.min(self.range.end) - self.range.start) as usize
     }
 
-    /// Whether these are the bytes that were written (CA-1). A hole, a torn write and a flipped bit all fail this.
+    /// Returns whether `bytes` are the bytes that were written (CA-1). A hole, a torn write and a flipped bit
+    /// all fail this check.
     pub fn are(&self, bytes: &[u8]) -> bool {
         let padded = |cell: &[u8]| match u64::from(self.cell_size) - cell.len() as u64 {
             0 => crc32fast::hash(cell),
@@ -108,7 +113,7 @@ impl Cells {
             && bytes.chunks(self.cell_size as usize).map(padded).eq(self.crcs.iter().copied())
     }
 
-    /// What to read for a range inside these cells. `None`: all of them.
+    /// Returns the pages to read for a range inside these cells, or `None` if the cells should be read whole.
     pub fn pages(&self, range: &Range<u32>) -> Option<Pages> {
         let end = range.end.min(self.range.end).next_multiple_of(PAGE_BYTES).min(self.range.end);
         let bytes = range.start / PAGE_BYTES * PAGE_BYTES..end;
@@ -117,8 +122,9 @@ impl Cells {
         (has_sums && is_small).then(|| Pages { bytes, sums: self.file().sums_of(self.range.clone()) })
     }
 
-    /// Whether these are the pages that were written (CA-1). The sums are not believed either: they only stand for the other pages, and
-    /// all together must give the CRCs of the metadata.
+    /// Returns whether `bytes` are the pages that were written (CA-1). The stored checksums are not trusted
+    /// either: they only stand in for the other pages, and the combination must match the CRCs in the
+    /// metadata.
     pub fn have_pages(&self, pages: &Pages, bytes: &[u8], sums: &[u8]) -> bool {
         if bytes.len() != pages.bytes.len() || sums.len() != pages.sums.len() {
             return false;
@@ -143,16 +149,18 @@ impl Cells {
     }
 }
 
-/// Whether a new span gets into a cache that is being scanned. The answer is the same in every pass, so that what got in is hit.
+/// Returns whether a new span is admitted to a cache that is being scanned. The result is the same in every
+/// pass of the scan, so that admitted spans produce hits.
 pub fn gets_in_during_scan(block: BlockId) -> bool {
     crc32fast::hash(&block.0.to_le_bytes()).is_multiple_of(ADMITTED_OF)
 }
 
-/// Bytes by the time since their last use. Its size does not grow with the cache.
+/// A histogram of cached bytes by the time since their last use. Its size does not grow with the cache.
 #[derive(Debug, Clone, Default)]
 pub struct Ages(Vec<u64>);
 
-/// Which files go: all that are older than a step of [`Ages`], and some bytes of that step.
+/// Selects the files to evict: all that are older than one step (bucket) of [`Ages`], and some bytes from
+/// that step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Eviction {
     step: usize,
@@ -176,7 +184,8 @@ impl Ages {
         self.0.iter().sum()
     }
 
-    /// Frees a tenth of `limit` if less than a twentieth is free, so that a walk of the cache is rare. `None`: there is room.
+    /// Plans an eviction that leaves a tenth of `limit` free, if less than a twentieth is free. The gap keeps
+    /// walks of the cache rare. Returns `None` if there is enough free space.
     pub fn eviction(&self, limit: u64) -> Option<Eviction> {
         if self.total() <= limit - limit / 20 {
             return None;
@@ -225,7 +234,7 @@ mod tests {
     }
 
     proptest! {
-        /// CA-1
+        /// Checks CA-1.
         #[test]
         fn only_what_was_written_is_a_hit(
             size in 1..60_000_u32, data in 1..5_u32, start: u32, length in 1..20_000_u32, flipped: usize,
@@ -260,7 +269,7 @@ mod tests {
         }
     }
 
-    /// CA-1
+    /// Checks CA-1.
     #[test]
     fn a_small_read_needs_only_its_pages_and_believes_no_sum() {
         const SIZE: u32 = 600_001;

@@ -1,18 +1,20 @@
 //! Reed–Solomon over GF(2^8): the code of the `reed-solomon-erasure` crate (Backblaze's matrix).
 //!
-//! Matrix and arithmetic are the crate's. Rebuilding is done here, because the crate wants every shard to be
-//! mutable, and so all existing cells would be copied to compute the missing one. The sums for encoding and
-//! rebuilding are computed in [`products`].
+//! The matrix and the arithmetic come from that crate. Rebuilding is implemented here, because the crate
+//! needs every shard to be mutable, so all existing cells would have to be copied to compute a missing one.
+//! The sums for encoding and rebuilding are computed in [`products`].
 
 mod products;
 
 use eggs_proto::limits::{DATA_BLOCKS_MAX, PARITY_BLOCKS_MAX};
 use reed_solomon_erasure::galois_8::{self, ReedSolomon};
 
-/// Of all cells together this much stays in the nearest caches.
+/// Number of bytes of each cell that are processed at a time, so that the pieces of all cells stay in the
+/// nearest CPU caches.
 const PIECE: usize = 16 << 10;
 
-/// Why cells cannot be computed: always a mistake of the caller, or a layout that was not checked.
+/// The reason why cells cannot be computed. This is always a bug in the caller, or a layout that was not
+/// validated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum CodeError {
     #[error("({0}, {1}) blocks cannot be coded")]
@@ -21,17 +23,17 @@ pub enum CodeError {
     Cells,
 }
 
-/// A code of `data` + `parity` cells. Any `data` of them give the others.
+/// An erasure code with `data` + `parity` cells. Any `data` of the cells determine the others.
 #[derive(Debug)]
 pub struct Code {
     data: usize,
     parity: usize,
-    /// Row p: what parity cell p takes of each data cell.
+    /// The coding matrix. Row p holds the coefficient of each data cell in parity cell p.
     rows: Vec<Vec<u8>>,
 }
 
 impl Code {
-    /// `data` and `parity` must be at least 1.
+    /// Creates a code. `data` and `parity` must be at least 1.
     pub fn new(data: usize, parity: usize) -> Result<Code, CodeError> {
         let wrong = CodeError::Parameters(data, parity);
         if data > DATA_BLOCKS_MAX as usize || parity > PARITY_BLOCKS_MAX as usize {
@@ -99,13 +101,13 @@ impl Code {
     }
 }
 
-/// A row times a matrix.
+/// Multiplies a row vector by a matrix.
 fn times(row: &[u8], matrix: &[Vec<u8>]) -> Vec<u8> {
     let column = |n: usize| row.iter().zip(matrix).fold(0, |sum, (&a, line)| sum ^ galois_8::mul(a, line[n]));
     (0..row.len()).map(column).collect()
 }
 
-/// The sum of the cells, each times its factor.
+/// Returns the sum of the cells, each multiplied by its factor.
 fn combine(factors: &[u8], cells: &[(usize, &[u8])], length: usize) -> Vec<u8> {
     let needed = factors.iter().zip(cells).filter(|(factor, _)| **factor != 0);
     let (factors, cells): (Vec<u8>, Vec<&[u8]>) = needed.map(|(&factor, &(_, cell))| (factor, cell)).unzip();
@@ -114,7 +116,8 @@ fn combine(factors: &[u8], cells: &[(usize, &[u8])], length: usize) -> Vec<u8> {
     sum
 }
 
-/// Gauss–Jordan; `None` when the matrix has no inverse (a cell given twice).
+/// Inverts a matrix by Gauss–Jordan elimination. Returns `None` if it is singular, which happens when a cell
+/// is given twice.
 fn invert(mut matrix: Vec<Vec<u8>>) -> Option<Vec<Vec<u8>>> {
     let size = matrix.len();
     for (n, row) in matrix.iter_mut().enumerate() {
@@ -159,7 +162,7 @@ mod tests {
 
     #[test]
     fn golden_parity() {
-        // Stored on disks for ever: another matrix would lose every file.
+        // Parity stays on disks indefinitely, so changing the matrix would lose every file.
         let code = Code::new(4, 2).unwrap();
         let mut parity = [[0u8; 2]; 2];
         let [a, b] = &mut parity;
@@ -170,7 +173,7 @@ mod tests {
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
-        /// CL-2 for one stripe: any `data` cells give the others.
+        /// Checks CL-2 for one stripe: any `data` cells determine the others.
         #[test]
         #[ignore = "in the full suite"]
         fn any_cells_give_the_others(data in 1..=16usize, parity in 1..=16usize, length in 1..40_000usize,

@@ -2,7 +2,7 @@
 
 use crc32fast::Hasher;
 
-/// The CRC of some bytes, and their number.
+/// The CRC of a byte sequence, and its length.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Crc {
     pub value: u32,
@@ -18,7 +18,7 @@ impl Crc {
         Crc { value, length }
     }
 
-    /// The CRC of these bytes followed by those of `next`.
+    /// Returns the CRC of these bytes followed by the bytes of `next`.
     #[must_use]
     pub fn then(self, next: Crc) -> Crc {
         let mut hasher = Hasher::new_with_initial_len(self.value, self.length);
@@ -26,17 +26,18 @@ impl Crc {
         Crc { value: hasher.finalize(), length: self.length + next.length }
     }
 
-    /// The CRC of these bytes without `beginning`, with which they begin.
+    /// Returns the CRC of these bytes with the prefix `beginning` removed.
     #[must_use]
     pub fn after(self, beginning: Crc) -> Crc {
-        // Joining shifts the first CRC and adds the second one, and to add is to subtract.
+        // Combining shifts the first CRC and adds the second, and in GF(2) addition is the same as
+        // subtraction.
         match self.length - beginning.length {
             0 => Crc::default(),
             length => Crc { length, ..beginning.then(Crc::new(self.value, length)) },
         }
     }
 
-    /// The CRC of `length` zero bytes, computed in logarithmic time.
+    /// Returns the CRC of `length` zero bytes, computed in logarithmic time.
     pub fn of_zeros(length: u64) -> Crc {
         let mut sum = Crc::default();
         let mut power = Crc::of(&[0]);
@@ -54,7 +55,7 @@ impl Crc {
     }
 }
 
-/// The CRC of several pieces in order.
+/// Returns the CRC of the concatenation of `pieces`.
 pub fn join(pieces: impl IntoIterator<Item = Crc>) -> Crc {
     pieces.into_iter().fold(Crc::default(), Crc::then)
 }
@@ -79,7 +80,7 @@ mod tests {
         for length in [0usize, 1, 2, 3, 10, 255, 4096, 100_001] {
             assert_eq!(Crc::of_zeros(length as u64), Crc::of(&vec![0; length]));
         }
-        // Takes no time for any length.
+        // Even a huge length is computed quickly.
         assert_eq!(Crc::of_zeros(1 << 60).length, 1 << 60);
     }
 }

@@ -1,38 +1,43 @@
-//! Finds the directories whose names are not what they should be, in little memory.
+//! Finds directories whose names are inconsistent with their owners, using little memory.
 //!
-//! A directory says which directory owns it, and a name says which directory it leads to. In a sound tree both say the same edges from
-//! parent to child, each once. A cluster may have any number of them, and `fsck` reads the two sides at different places and times. So
-//! [`Edges`] adds what directories say and subtracts what names say, in a table whose size does not depend on the number of edges. What
-//! both say cancels out, and the rest can be read from the table unless it is too much.
-//! Loans between shards are compared in the same table, as edges from lender to borrower.
+//! A directory records which directory owns it, and a name records which directory it points to. In a
+//! consistent tree, both sides describe the same edges from parent to child, each exactly once. A cluster may
+//! have any number of edges, and `fsck` reads the two sides at different places and times. So [`Edges`] adds
+//! the edges reported by directories and subtracts the edges reported by names, in a table whose size does
+//! not depend on the number of edges. Matching edges cancel out, and the rest can be read from the table
+//! unless there are too many. Loans between shards are compared in the same table, as edges from lender to
+//! borrower.
 //!
-//! This is an invertible Bloom lookup table (Goodrich and Mitzenmacher 2011). Each edge is in three cells. An edge that is alone in a cell
-//! can be read there, and is then taken out of the other two, where it may leave another one alone.
+//! This is an invertible Bloom lookup table (Goodrich and Mitzenmacher 2011). Each edge is in three cells. An
+//! edge that is alone in a cell can be read there, and is then removed from the other two cells, which may
+//! leave another edge alone.
 
 use eggs_proto::InodeId;
 
-/// Cells in each third of the table. An edge is in one cell of each.
+/// Number of cells in each third of the table. An edge is in one cell of each third.
 const THIRD: usize = 1 << 17;
-/// A share with too many differences is split into this many.
+/// Number of parts into which a share with too many differences is split.
 const SPLIT: u64 = 16;
 
-/// An edge that directories and names do not say equally often.
+/// An edge that directories and names report a different number of times.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Difference {
     pub parent: InodeId,
     pub child: InodeId,
-    /// 1: the parent owns the child, and has no name for it. Below 0: the parent has that many names too many for the child.
+    /// The number of ownership records minus the number of names. 1 means that the parent owns the child but
+    /// has no name for it. A negative value counts the parent's excess names for the child.
     pub surplus: i64,
 }
 
 impl Difference {
-    /// Whether it is a loan of the parent to the child. Above 0 only the lender knows it.
+    /// Returns whether the edge is a loan from the parent to the child. A positive surplus then means that
+    /// only the lender has recorded it.
     pub fn is_loan(&self) -> bool {
         !self.child.is_directory()
     }
 }
 
-/// A part of all edges, chosen by a hash.
+/// A subset of all edges, selected by a hash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Share {
     of: u64,
@@ -42,7 +47,7 @@ pub struct Share {
 impl Share {
     pub const ALL: Share = Share { of: 1, number: 0 };
 
-    /// Smaller shares that have the same edges together.
+    /// Splits the share into smaller shares that together contain the same edges.
     pub fn split(self) -> impl Iterator<Item = Share> {
         (0..SPLIT).map(move |n| Share { of: self.of * SPLIT, number: self.number + n * self.of })
     }
@@ -52,7 +57,7 @@ impl Share {
     }
 }
 
-/// The sums of the edges in it, each as often as it was added.
+/// One cell of the table, which holds sums over its edges, each weighted by how often it was added.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct Cell {
     count: i64,
@@ -62,7 +67,7 @@ struct Cell {
 }
 
 impl Cell {
-    /// The edge, if it is the only one here.
+    /// Returns the cell's edge, if the cell contains exactly one distinct edge.
     fn only(&self) -> Option<Difference> {
         if self.count == 0 {
             return None;
@@ -76,7 +81,7 @@ impl Cell {
     }
 }
 
-/// The edges of a share that directories and names do not say equally often.
+/// Tracks the edges of a share that directories and names report a different number of times.
 #[derive(Debug)]
 pub struct Edges {
     share: Share,
@@ -88,22 +93,22 @@ impl Edges {
         Edges { share, cells: vec![Cell::default(); 3 * THIRD] }
     }
 
-    /// A directory says that this parent owns it.
+    /// Records that the directory `child` names `parent` as its owner.
     pub fn owned(&mut self, parent: InodeId, child: InodeId) {
         self.add(parent, child, 1);
     }
 
-    /// A name in the parent leads to this directory.
+    /// Records that a name in `parent` points to the directory `child`.
     pub fn named(&mut self, parent: InodeId, child: InodeId) {
         self.add(parent, child, -1);
     }
 
-    /// The lender's shard has this loan.
+    /// Records that the lender's shard has this loan.
     pub fn lent(&mut self, lender: InodeId, borrower: InodeId) {
         self.add(lender, borrower, 1);
     }
 
-    /// The borrower's shard lists this loan.
+    /// Records that the borrower's shard lists this loan.
     pub fn borrowed(&mut self, lender: InodeId, borrower: InodeId) {
         self.add(lender, borrower, -1);
     }
@@ -123,7 +128,8 @@ impl Edges {
         }
     }
 
-    /// What has not cancelled out. `None`: there is too much of it, and it can only be found share by share.
+    /// Returns the edges that have not cancelled out. Returns `None` if there are too many, in which case
+    /// they must be found share by share.
     pub fn differences(mut self) -> Option<Vec<Difference>> {
         let mut found = Vec::new();
         let mut waiting = (0..self.cells.len()).collect::<Vec<_>>();
@@ -138,7 +144,7 @@ impl Edges {
     }
 }
 
-/// The cells of an edge.
+/// Returns the indexes of the three cells of an edge.
 fn places(hash: u64) -> [usize; 3] {
     [0_usize, 1, 2].map(|third| third * THIRD + (hash >> (20 * third)) as usize % THIRD)
 }
@@ -147,7 +153,7 @@ fn hash(parent: InodeId, child: InodeId) -> u64 {
     mix(mix(parent.0) ^ child.0)
 }
 
-/// Tells an edge from sums of others that are in the same cells.
+/// Returns a check value that distinguishes an edge from sums of other edges in the same cells.
 fn check(hash: u64) -> u64 {
     mix(hash.wrapping_add(0x9e37_79b9_7f4a_7c15))
 }
@@ -169,7 +175,7 @@ mod tests {
         InodeId::new(InodeType::Directory, ShardId(n as u8), n)
     }
 
-    /// The parent of a directory in a tree where each one has ten children.
+    /// Returns the parent of a directory in a tree where each directory has ten children.
     fn parent(n: u64) -> InodeId {
         directory(n / 10)
     }
@@ -183,7 +189,7 @@ mod tests {
         for n in (1..1_000_000).rev().filter(|&n| n != 77) {
             edges.named(parent(n), directory(n));
         }
-        // A name in another directory, and two more names in the right one.
+        // Add a name in the wrong directory, and two extra names in the right directory.
         edges.named(directory(5), directory(99));
         edges.named(parent(1000), directory(1000));
         edges.named(parent(1000), directory(1000));
@@ -209,7 +215,7 @@ mod tests {
         let mut found: Vec<u64> = found.map(|difference| difference.child.counter()).collect();
         found.sort_unstable();
         assert!(found.into_iter().eq(1..=COUNT));
-        // Each share is split in its turn.
+        // A share can be split again.
         let some = Share::ALL.split().nth(3).unwrap();
         assert!((0..10_000).all(|n| some.has(n) == (some.split().filter(|part| part.has(n)).count() == 1)));
     }

@@ -15,14 +15,14 @@ use crate::layout::Layout;
 #[derive(Debug, Clone)]
 pub struct Encoded {
     pub layout: Layout,
-    /// Bytes of the span, without padding.
+    /// The length of the span in bytes, without padding.
     pub size: u32,
-    /// The CRC of these bytes.
+    /// The CRC of the span, without padding.
     pub crc: u32,
     blocks: Vec<pb::NewBlock>,
     /// The span and its padding.
     data: Bytes,
-    /// Whole parity blocks; none when mirrored.
+    /// The parity blocks. Empty if the span is mirrored.
     parity: Vec<Bytes>,
 }
 
@@ -73,7 +73,7 @@ pub fn encode(mut span: BytesMut, layout: Layout, spare: &mut Vec<BytesMut>) -> 
 
 fn parity_buffer(spare: &mut Vec<BytesMut>, size: usize) -> BytesMut {
     let mut buffer = spare.pop().unwrap_or_default();
-    // What was there is overwritten by the encoder: only growth needs zeros.
+    // The encoder overwrites the old contents, so only added bytes need to be zeroed.
     if buffer.capacity() < size {
         return BytesMut::zeroed(size);
     }
@@ -101,7 +101,8 @@ fn encode_stripe(
     Ok(())
 }
 
-/// From the data cells' CRCs; only the cell in which the span ends is read again.
+/// Computes the span's CRC from the CRCs of its data cells. Only the cell in which the span ends is read
+/// again.
 fn span_crc(data: &[u8], size: usize, layout: Layout, crcs: &[Vec<u32>]) -> u32 {
     let cell = layout.cell_size();
     let whole = size / cell;
@@ -110,7 +111,7 @@ fn span_crc(data: &[u8], size: usize, layout: Layout, crcs: &[Vec<u32>]) -> u32 
 }
 
 impl Encoded {
-    /// What to ask the shard to place.
+    /// Returns the description of the blocks that the shard is asked to place.
     pub fn new_blocks(&self, storage_class: u8, avoid: Vec<u64>) -> pb::NewBlocks {
         pb::NewBlocks {
             busy: Vec::new(),
@@ -126,13 +127,13 @@ impl Encoded {
         }
     }
 
-    /// The bytes of the span, without padding.
+    /// Returns the bytes of the span, without padding.
     pub fn bytes(&self) -> Bytes {
         self.data.slice(..self.size as usize)
     }
 
-    /// The bytes of one block in order, as slices of at most [`DATA_MESSAGE_BYTES`]; nothing is copied. Empty
-    /// if there is no such block.
+    /// Returns the bytes of one block in order, as slices of at most [`DATA_MESSAGE_BYTES`], without copying.
+    /// The result is empty if there is no such block.
     pub fn slices(&self, block: usize) -> Vec<Bytes> {
         let whole = match block.checked_sub(self.layout.data()) {
             _ if block >= self.layout.blocks() => return Vec::new(),
@@ -157,15 +158,15 @@ impl Encoded {
             .collect()
     }
 
-    /// Returns the buffers for the next span: that of the data, and those of the parity. Buffers that are
-    /// still in use elsewhere are left out.
+    /// Returns the data buffer and the parity buffers, for reuse by the next span. Buffers that are still in
+    /// use elsewhere are left out.
     pub fn into_buffers(self) -> (Option<BytesMut>, Vec<BytesMut>) {
         let parity = self.parity.into_iter().filter_map(|block| block.try_into_mut().ok()).collect();
         (self.data.try_into_mut().ok(), parity)
     }
 }
 
-/// Whether all bytes are zeros. It stops soon after the first that is not.
+/// Returns whether all bytes are zero. The scan stops soon after the first non-zero byte.
 pub fn is_zero(bytes: &[u8]) -> bool {
     bytes.chunks(4096).all(|piece| piece.iter().fold(0, |any, byte| any | byte) == 0)
 }

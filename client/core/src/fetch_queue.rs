@@ -1,7 +1,8 @@
 //! The fetches of one client from one host, and the choice between hosts (ADR 0087).
 //!
-//! A host sends all its answers in turns. If a reader asked for all of its read-ahead at once, the first bytes would arrive with the last.
-//! So long fetches wait here in order, and only as many run as the host delivers in about a third of a second.
+//! A host sends all its answers in turns. If a reader asked for all of its read-ahead at once, the first
+//! bytes would arrive with the last. So long fetches wait here in order, and only as many run as the host
+//! delivers in about a third of a second.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -106,8 +107,8 @@ pub struct Source<H> {
     pub is_parity: bool,
 }
 
-/// Any `needed` blocks give whole stripes. Returns the others: those behind the longest queues. Parity costs computing time, so it is
-/// read only where that saves more than one fetch of `bytes` of waiting.
+/// Any `needed` blocks give whole stripes. Returns the others: those behind the longest queues. Parity costs
+/// computing time, so it is read only where that saves more than one fetch of `bytes` of waiting.
 pub fn passed_over<H: PartialEq>(
     mut sources: Vec<Source<H>>,
     needed: usize,

@@ -90,8 +90,8 @@ pub struct Failure {
     pub buried_in: InodeId,
 }
 
-/// A queue has failed, and programs do not know yet. They may be about to remove the source of what was lost, so
-/// removals and renames are refused for a while (HO-7).
+/// A queue has failed, and programs do not know yet. They may be about to remove the source of what was lost,
+/// so removals and renames are refused for a while (HO-7).
 #[derive(Debug)]
 struct Halt {
     error: pb::Error,
@@ -230,8 +230,8 @@ impl Holds {
         self.shared.top = Some(top);
     }
 
-    /// Whether shards recall a hold before another client changes the attributes of a file in it, as they do from
-    /// level 4 on. Otherwise those are known only for a second.
+    /// Whether shards recall a hold before another client changes the attributes of a file in it, as they do
+    /// from level 4 on. Otherwise those are known only for a second.
     pub fn set_covers_files(&mut self, covers_files: bool) {
         self.shared.covers_files = covers_files;
     }
@@ -334,8 +334,8 @@ impl Holds {
         }
     }
 
-    /// Queues have no order among each other. So a change that deletes a file waits for contents in the others,
-    /// which may be a copy of it (HO-7).
+    /// Queues have no order among each other. So a change that deletes a file waits for contents in the
+    /// others, which may be a copy of it (HO-7).
     fn follows_other_queues(&mut self, shard: ShardId, op: &Op) -> bool {
         if !self.shared.defers || !self.holders.iter().any(|(&of, holder)| of != shard && holder.bytes > 0) {
             return false;
@@ -373,7 +373,8 @@ impl Holds {
         }
     }
 
-    /// The same for the contents of a file that was opened from memory. Call this when the barrier has passed.
+    /// The same for the contents of a file that was opened from memory. Call this when the barrier has
+    /// passed.
     pub fn renumber_read(&self, op: &mut shard_request::Op) {
         match op {
             shard_request::Op::GetSpans(op) => op.file = self.shared.real(op.file),

@@ -1,7 +1,7 @@
-//! When a client tells the shards that it is still writing a file (CL-15).
+//! Schedules the keep-alive requests that tell the shards that a client is still writing a file (CL-15).
 //!
-//! A file that is being written has a deadline, and every change extends it. A writer that writes slowly, or
-//! nothing for long, changes nothing. So its deadline is extended separately, early enough for several failed
+//! A file that is being written has a deadline, which every change extends. A slow or idle writer makes no
+//! changes, so its deadline is extended by separate requests, early enough to allow for several failed
 //! attempts.
 
 use std::collections::BTreeMap;
@@ -10,19 +10,22 @@ use std::time::Duration;
 use eggs_proto::limits::EDEN_DEADLINE;
 use eggs_proto::{InodeId, ShardId};
 
-/// The deadline of a file is extended after a quarter of the time that the file has.
+/// Time after which a file's deadline is extended: a quarter of the deadline's length.
 pub const KEEP_AFTER: Duration = Duration::from_secs(EDEN_DEADLINE.as_secs() / 4);
-/// After a request that was not answered. A leader is elected and a short partition over by then.
+/// Retry delay after an unanswered request. It is long enough for a leader election or a short partition to
+/// end.
 const AGAIN_AFTER: Duration = Duration::from_secs(20);
-/// What is due this soon is kept at once, together with what is due now: a client that writes many files wakes up seldom.
+/// Files that become due within this time are extended together with the files that are due now, so that a
+/// client that writes many files rarely wakes up.
 const SOON: Duration = Duration::from_secs(60);
-/// Files in one request. The shard writes a row for each, which may have the CRCs of a whole span in it (37 KiB).
+/// Maximum number of files per request. The shard writes a row for each file, which may contain the CRCs of a
+/// whole span (37 KiB).
 const FILES_MAX: usize = 128;
 
 /// Files of one shard, with their cookies, whose deadlines are extended in one request.
 pub type Batch = (ShardId, Vec<(InodeId, u64)>);
 
-/// The files that are being written. Times are those of a monotonic clock.
+/// Keep-alive schedule for the files that are being written. All times are from a monotonic clock.
 #[derive(Debug, Default)]
 pub struct Keeper {
     files: BTreeMap<InodeId, Writing>,
@@ -33,13 +36,14 @@ pub struct Keeper {
 struct Writing {
     cookie: u64,
     due: Duration,
-    /// Another process may continue it, so this client does not give it up.
+    /// Whether another process may continue the file, in which case this client does not abandon it on
+    /// shutdown.
     left: bool,
 }
 
 impl Keeper {
-    /// A file is being written since a request that was sent at `asked`. Returns false if no more files may
-    /// be written, see [`Keeper::end`].
+    /// Starts tracking a file that was begun by a request sent at `asked`. Returns false if no more files may
+    /// be written; see [`Keeper::end`].
     pub fn begin(&mut self, file: InodeId, cookie: u64, asked: Duration) -> bool {
         if !self.ended {
             self.files.insert(file, Writing { cookie, due: asked + KEEP_AFTER, left: false });
@@ -47,32 +51,34 @@ impl Keeper {
         !self.ended
     }
 
-    /// A request that was sent at `asked` has extended the deadline of a file.
+    /// Records that a request sent at `asked` has extended the deadline of `file`.
     pub fn kept(&mut self, file: InodeId, asked: Duration) {
         if let Some(writing) = self.files.get_mut(&file) {
             writing.due = writing.due.max(asked + KEEP_AFTER);
         }
     }
 
-    /// When this client ends, the file stays until its deadline, so that another process can continue it.
+    /// Marks `file` to be left in place until its deadline when this client shuts down, so that another
+    /// process can continue it.
     pub fn leave(&mut self, file: InodeId) {
         if let Some(writing) = self.files.get_mut(&file) {
             writing.left = true;
         }
     }
 
-    /// The file has its name, was given up, or its deadline has passed. Returns whether it was being written
-    /// until now.
+    /// Stops tracking a file that has been linked or abandoned, or whose deadline has passed. Returns whether
+    /// the file was being tracked.
     pub fn forget(&mut self, file: InodeId) -> bool {
         self.files.remove(&file).is_some()
     }
 
-    /// When the next deadline should be extended; `None` if no file is being written.
+    /// Returns when the next deadline should be extended, or `None` if no file is being written.
     pub fn next(&self) -> Option<Duration> {
         self.files.values().map(|writing| writing.due).min()
     }
 
-    /// The files whose deadlines should be extended now. Those whose request is not answered come again.
+    /// Returns the files whose deadlines should be extended now. A file is returned again later if its
+    /// request is not answered.
     pub fn due(&mut self, now: Duration) -> Vec<Batch> {
         let mut batches = Vec::new();
         if self.next().is_none_or(|next| next > now) {
@@ -85,8 +91,8 @@ impl Keeper {
         batches
     }
 
-    /// Ends all writing: no file can be begun any more. The files that are returned should be given up; those that
-    /// another process may continue are not among them.
+    /// Ends all writing, so that no new file can be begun. Returns the files that should be abandoned, which
+    /// excludes files that another process may continue.
     pub fn end(&mut self) -> Vec<Batch> {
         self.ended = true;
         let mut batches = Vec::new();
@@ -99,7 +105,8 @@ impl Keeper {
     }
 }
 
-/// Files come in the order of their ids, so those of a shard come together.
+/// Adds a file to the last batch, or starts a new batch. Files are added in id order, so the files of one
+/// shard are adjacent.
 fn add(batches: &mut Vec<Batch>, file: InodeId, cookie: u64) {
     let room = |(shard, files): &&mut Batch| *shard == file.shard() && files.len() < FILES_MAX;
     match batches.last_mut().filter(room) {
@@ -120,7 +127,8 @@ mod tests {
         InodeId::new(InodeType::File, ShardId(shard), counter)
     }
 
-    /// Virtual time: a writer that says nothing for a week, behind a network that loses requests for half an hour at a time.
+    /// Simulates, in virtual time, a writer that is idle for a week on a network that drops requests for half
+    /// an hour at a time.
     #[test]
     fn a_silent_writer_is_never_silent_for_as_long_as_its_deadline() {
         let mut keeper = Keeper::default();
@@ -134,7 +142,7 @@ mod tests {
             let batches = keeper.due(now);
             assert_eq!(batches, [(ShardId(3), vec![(silent, 7)])]);
             requests += 1;
-            // Half of every hour nothing comes through.
+            // The network drops all requests during half of every hour.
             if (now.as_secs() / 1800).is_multiple_of(2) {
                 assert!(now - heard < EDEN_DEADLINE, "expired at {now:?}");
                 heard = now;

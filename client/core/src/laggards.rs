@@ -1,25 +1,28 @@
-//! Finds a slow host by the calls that write short blocks (CL-22).
+//! Detects slow hosts from the calls that write small blocks (CL-22).
 //!
-//! Such blocks disappear into buffers, so only the ends of their calls can be compared. A host is slow once its late calls have taken
-//! [`SLOW_AFTER`] longer than its punctual ones. Times are counted from any one instant that the driver chooses.
+//! Small blocks fit into buffers, so only the completion times of their calls can be compared. A host counts
+//! as slow once its late calls have taken [`SLOW_AFTER`] longer in total than its on-time calls. Times are
+//! measured from an arbitrary instant that the driver chooses.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A quicker call is never late, so a seek or the way to another site does not count.
+/// Minimum duration of a late call, so that a disk seek or the latency to another site does not count.
 const LATE_AFTER: Duration = Duration::from_millis(50);
-/// A call is late if it takes this many times as long as most calls to other hosts that have begun with it or later.
+/// A call is late if it takes `LATE_FACTOR` times as long as most calls to other hosts that started at the
+/// same time or later.
 const LATE_FACTOR: f64 = 4.0;
-/// A call that times out is late if they have taken less than half of its time, since it would have taken longer still.
+/// Replaces `LATE_FACTOR` for a call that timed out, since that call would have taken even longer. It is late
+/// if the calls to other hosts took less than half of its time.
 const TIMED_OUT_FACTOR: f64 = 2.0;
-/// The calls of one span begin within this time.
+/// Calls that start within this interval count as simultaneous, as the calls for one span do.
 const TOGETHER: Duration = Duration::from_millis(200);
-/// Fewer hosts do not show what is usual.
+/// Minimum number of other hosts that are needed to establish a normal duration.
 const OTHERS_MIN: usize = 2;
-/// A host is slow once it has lost this much time.
+/// Amount of lost time at which a host counts as slow.
 const SLOW_AFTER: Duration = Duration::from_secs(2);
-/// No call counts for more, because one long call may be a stall.
+/// Maximum time that a single call counts for, because one long call may be just a stall.
 const COUNTED_MAX: Duration = Duration::from_secs(1);
 /// A host that gets no calls is forgotten after this time.
 const REMEMBERED_FOR: Duration = Duration::from_secs(600);
@@ -30,7 +33,7 @@ pub enum End {
     TimedOut,
 }
 
-/// A call that has ended.
+/// A completed call.
 #[derive(Debug, Clone, Copy)]
 pub struct Call {
     pub bytes: u32,
@@ -44,7 +47,7 @@ impl Call {
         self.ended.saturating_sub(self.began)
     }
 
-    /// The most that it would have taken with this many bytes.
+    /// Returns an upper bound on the seconds that this call would have taken for `bytes` bytes.
     fn seconds_for(self, bytes: u32) -> f64 {
         let times = f64::from(bytes) / f64::from(self.bytes.max(1));
         self.took().as_secs_f64() * times.max(1.0)
@@ -60,20 +63,22 @@ enum Verdict {
 #[derive(Debug)]
 struct Host {
     last: Call,
-    /// The time of its late calls, less that of its punctual ones.
+    /// Total duration of the host's late calls, minus the duration of its on-time calls.
     lost: Duration,
-    /// The ends of its last late and its last punctual call.
+    /// End time of the host's last late call. `punctual_until` is the end time of its last on-time call.
     late_until: Duration,
     punctual_until: Duration,
 }
 
-/// The time of a call after `until`, which moves to its end. So calls that were under way together count once.
+/// Returns the part of the call's duration that lies after `until`, and advances `until` to the end of the
+/// call. Overlapping calls are therefore counted only once.
 fn count(call: Call, until: &mut Duration) -> Duration {
     let began = std::mem::replace(until, call.ended).max(call.began);
     call.ended.saturating_sub(began).min(COUNTED_MAX)
 }
 
-/// The hosts of one storage class, by their addresses. Hard disks are always late beside flash.
+/// Detects stragglers among the hosts of one storage class, keyed by address. Classes are kept apart because
+/// hard disks would always be late compared with flash.
 #[derive(Debug, Default)]
 pub struct Laggards {
     hosts: BTreeMap<Arc<str>, Host>,
@@ -98,13 +103,15 @@ impl Laggards {
         let is_slow =
             verdict == Some(Verdict::Late) && (host.lost >= SLOW_AFTER || call.end == End::TimedOut);
         if is_slow {
-            // It will be found again sooner, but not by one short stall.
+            // Keep half of the lost time, so that the host is detected sooner next time, but not because of
+            // one short stall.
             host.lost = SLOW_AFTER / 2;
         }
         is_slow
     }
 
-    /// `None`: too few other hosts have had such a call at that time.
+    /// Classifies a call as on time or late. Returns `None` if too few other hosts had a comparable call at
+    /// that time.
     fn judge(&self, address: &Arc<str>, call: Call) -> Option<Verdict> {
         if call.took() < LATE_AFTER {
             return Some(Verdict::Punctual);
@@ -129,7 +136,8 @@ mod tests {
         Call { bytes: 1000, began, ended, end: End::Answered }
     }
 
-    /// Each call has a host, a beginning and an end in tenths of a second. Returns the verdict on the last one.
+    /// Records `calls`, each given as host, start and end in tenths of a second. Returns whether the last
+    /// call shows its host to be slow.
     fn is_slow(calls: &[(&str, u64, u64)]) -> bool {
         let mut laggards = Laggards::default();
         let verdicts = calls
@@ -138,8 +146,9 @@ mod tests {
         verdicts.collect::<Vec<_>>().pop().unwrap()
     }
 
-    /// Writes files one after the other. The calls to two hosts take 5 ms for `others_bytes`, and those to a third take `took_ms` in turn.
-    /// Returns the file after which the third is slow.
+    /// Simulates writing files one after another. Calls to two hosts take 5 ms for `others_bytes`, and calls
+    /// to a third host cycle through `took_ms`. Returns the index of the file after which the third host is
+    /// detected as slow.
     fn slow_after(took_ms: &[u64], others_bytes: u32) -> Option<usize> {
         let mut laggards = Laggards::default();
         let mut now = 0;

@@ -1,63 +1,69 @@
-//! How long block services take to answer, and so when to ask others too, and which ones not to ask first
+//! Tracks the latency of block services, to decide when to send a hedged request and which services to avoid
 //! (CL-13).
 //!
-//! For each service, the last [`SAMPLES`] fetches of about one size are remembered, in microseconds. If a
-//! fetch takes longer than [`PERCENTILE`] percent of them, it is *late*. By its own measure, a service that
-//! is much slower than the others would never be late, so what the others take counts as well. Hedges are
-//! paid from a budget, so that a cluster that is slow as a whole does not get more requests.
+//! For each service and size class, the durations of the last [`SAMPLES`] fetches are kept, in microseconds.
+//! A fetch is *late* if it takes longer than [`PERCENTILE`] percent of them. A service that is always much
+//! slower than the others would never be late by its own history, so the latency of the other services counts
+//! as well. Hedges are paid from a budget, so that a cluster that is slow as a whole does not get more
+//! requests.
 //!
-//! Memory: [`SERVICES_MAX`] services of [`SIZES`] sizes of [`SAMPLES`] samples of 4 bytes, 4 MiB at the very
-//! most.
+//! Memory use is at most 4 MiB: [`SERVICES_MAX`] services with [`SIZES`] size classes of [`SAMPLES`] 4-byte
+//! samples.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use eggs_proto::BlockServiceId;
 
-/// Limit of services that are remembered. If there are more, the first ones are.
+/// Maximum number of services that are tracked. Services that are first seen after the limit is reached are
+/// ignored.
 pub const SERVICES_MAX: usize = 4096;
-/// Samples of one service and size.
+/// Number of samples that are kept per service and size class.
 const SAMPLES: usize = 64;
-/// Fewer say nothing.
+/// Minimum number of samples for a meaningful percentile.
 const SAMPLES_MIN: usize = 8;
-/// Of a hundred fetches so many are in time.
+/// Percentage of fetches that count as on time.
 const PERCENTILE: usize = 95;
-/// Sizes are told apart by fours: up to 64 KiB, 256 KiB, 1 MiB and longer.
+/// Number of size classes. They grow by a factor of four: up to 64 KiB, up to 256 KiB, up to 1 MiB, and
+/// larger.
 const SIZES: usize = 4;
 const SIZE_FIRST: u64 = 64 << 10;
 
-/// Nothing is late before: a scheduler's whim, not a slow disk …
+/// Minimum time before a fetch is late. Shorter delays are scheduling noise rather than a slow disk.
 const HEDGE_MIN: Duration = Duration::from_millis(2);
-/// … and so much longer for each MiB of it.
+/// Time that is added to `HEDGE_MIN` for each MiB of a fetch.
 const HEDGE_MIN_PER_MIB: Duration = Duration::from_millis(6);
-/// While nothing is known; and as much again for each MiB. A copy begins with many long fetches at once: to ask for other blocks
-/// and compute from them would only make all of them later.
+/// Hedge delay while there are no samples, plus the same again for each MiB. A copy starts with many large
+/// concurrent fetches, and fetching other blocks to reconstruct from would only delay all of them.
 const HEDGE_FIRST: Duration = Duration::from_millis(50);
-/// Later than this many times what the others take is late, whatever the service takes by habit.
+/// A fetch is late once it takes this multiple of the other services' latency, regardless of its own
+/// service's history.
 const OTHERS_TIMES: u32 = 2;
 
-/// A service that was late is not asked first for this long …
+/// How long a service is avoided as a first choice after it first counts as slow.
 const SLOW_MIN: Duration = Duration::from_millis(500);
-/// … and each time it is late again for twice as long, up to this: one read now and then finds out.
+/// Maximum time for which a slow service is avoided. The time doubles whenever the service is late again, and
+/// an occasional read checks whether it has recovered.
 const SLOW_MAX: Duration = Duration::from_secs(8);
-/// Late this often in a row before it counts as slow: anybody can be late once.
+/// Number of consecutive late fetches after which a service counts as slow. Any service can be late once.
 const STRIKES: u32 = 2;
 
-/// A hedge costs [`FETCHES_PER_HEDGE`] fetches, of which [`HEDGES_SAVED`] hedges may be saved up.
+/// Each hedge costs the budget that [`FETCHES_PER_HEDGE`] fetches earn. The budget can accumulate up to
+/// [`HEDGES_SAVED`] hedges.
 const FETCHES_PER_HEDGE: u32 = 10;
 const HEDGES_SAVED: u32 = 64;
 
-/// The last samples of one service and size.
+/// The most recent latency samples for one service and size class.
 #[derive(Debug, Clone, Default)]
 struct Samples {
     micros: Vec<u32>,
     next: usize,
-    /// Of them, when there are enough; found anew with every [`SAMPLES_MIN`] samples.
+    /// The percentile of the samples, once there are enough. Recomputed every [`SAMPLES_MIN`] samples.
     percentile: Option<u32>,
 }
 
 impl Samples {
-    /// True when there is a new percentile.
+    /// Adds a sample. Returns whether the percentile was recomputed.
     fn add(&mut self, took: Duration) -> bool {
         let micros = u32::try_from(took.as_micros()).unwrap_or(u32::MAX);
         if self.micros.len() < SAMPLES {
@@ -81,18 +87,18 @@ struct Service {
     sizes: [Samples; SIZES],
     strikes: u32,
     slow_for: Duration,
-    /// By the driver's clock.
+    /// Time on the driver's clock until which the service is avoided.
     slow_until: Duration,
 }
 
-/// What a client knows about the speed of the block services. Times are counted from any one instant that the
+/// A client's latency statistics for block services. Times are measured from an arbitrary instant that the
 /// driver chooses.
 #[derive(Debug, Clone)]
 pub struct Latencies {
     services: BTreeMap<u64, Service>,
-    /// By size, the median of the services' percentiles.
+    /// For each size class, the median of the services' percentiles.
     median: [Option<u32>; SIZES],
-    /// What is saved up, in fetches.
+    /// The accumulated hedge budget, in fetches.
     budget: u32,
 }
 
@@ -111,7 +117,7 @@ fn size_of(bytes: u32) -> usize {
     size
 }
 
-/// Before this nothing is late.
+/// Returns the minimum time before a fetch of `bytes` bytes can be late.
 fn floor(bytes: u32) -> Duration {
     HEDGE_MIN + HEDGE_MIN_PER_MIB.mul_f64(f64::from(bytes) / f64::from(1 << 20))
 }
@@ -141,30 +147,30 @@ impl Latencies {
         }
     }
 
-    /// Records that a fetch was late, and that the read has ended without it. One that still came first says nothing about its service:
-    /// the reader or the network was busy.
+    /// Records that a fetch was late and that the read completed without it. A late fetch that still finished
+    /// first is no evidence against its service, because then the reader or the network was busy.
     pub fn late(&mut self, service: BlockServiceId, now: Duration) {
         let Some(service) = self.service(service) else { return };
         service.strikes += 1;
-        // Fetches that were under way together are late together, which counts once.
+        // Concurrent fetches are late together, and extend the penalty only once.
         if service.strikes >= STRIKES && now >= service.slow_until {
             service.slow_for = (service.slow_for * 2).clamp(SLOW_MIN, SLOW_MAX);
             service.slow_until = now + service.slow_for;
         }
     }
 
-    /// Whether the service should not be asked first at the moment.
+    /// Returns whether the service should currently be avoided as a first choice.
     pub fn is_slow(&self, service: BlockServiceId, now: Duration) -> bool {
         self.services.get(&service.0).is_some_and(|service| now < service.slow_until)
     }
 
-    /// What a fetch of so many bytes takes at most, going by the service in the middle.
+    /// Returns the longest time that a fetch of `bytes` bytes should take, based on the median service.
     pub fn others(&self, bytes: u32) -> Option<Duration> {
         let percentile = self.median[size_of(bytes)]?;
         Some((Duration::from_micros(percentile.into()) * OTHERS_TIMES).max(floor(bytes)))
     }
 
-    /// How long a fetch may take before it is late, at most `cap`.
+    /// Returns how long a fetch may take before it is late, limited to `cap`.
     pub fn hedge_after(&self, service: BlockServiceId, bytes: u32, cap: Duration) -> Duration {
         let own = self.services.get(&service.0).and_then(|known| known.sizes[size_of(bytes)].percentile);
         let own = own.map(|micros| Duration::from_micros(micros.into()));
@@ -196,7 +202,7 @@ mod tests {
         Duration::from_millis(ms)
     }
 
-    /// Services 1 to 8 at `quick`, but for the first, which takes `slow`.
+    /// Returns statistics for services 1 to 8, where service 1 takes `slow` and the others take `quick`.
     fn fleet(quick: Duration, slow: Duration) -> Latencies {
         let mut latencies = Latencies::default();
         for round in 0..800_u64 {
@@ -222,7 +228,7 @@ mod tests {
             latencies.answered(BlockServiceId(2), CELL, Duration::from_micros(300));
         }
         assert_eq!(latencies.hedge_after(BlockServiceId(2), CELL, CAP), floor(CELL));
-        // Other sizes know nothing of it.
+        // Other size classes are unaffected.
         assert_eq!(latencies.hedge_after(BlockServiceId(2), 4096, CAP), HEDGE_FIRST);
     }
 

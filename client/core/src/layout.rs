@@ -1,4 +1,4 @@
-//! How a span is cut: by which rule of the policies, into how many stripes, and into how long cells.
+//! Span geometry: which policy rule applies to a span, how many stripes it has, and how large its cells are.
 
 use eggs_proto::limits::{
     BLOCK_BYTES_MAX, CELL_BYTES_MAX, CELL_BYTES_MIN, CLASS_CLOUD, DATA_BLOCKS_MAX, INLINE_BYTES_MAX,
@@ -7,14 +7,14 @@ use eggs_proto::limits::{
 use eggs_proto::pb::{BlockRule, Fit, Fitting, Policies, SpanLayout, SpanRule};
 use eggs_proto::policy;
 
-/// Cells are multiples of this: a page of the disk and of memory.
+/// Cell sizes are multiples of this value, which is the size of a disk page and a memory page.
 pub const CELL_STEP: u32 = CELL_BYTES_MIN;
 
-/// The most bytes that a span's data blocks hold together, including padding.
+/// Maximum total size of a span's data blocks, including padding.
 pub const CAPACITY_MAX: u64 = 128 << 20;
 
 const _: () = {
-    // The longest span with the most padding (CL-8) fits.
+    // The largest span with the maximum padding (CL-8) must fit.
     assert!(
         SPAN_BYTES_MAX as u64 + (STRIPES_MAX * DATA_BLOCKS_MAX) as u64 * CELL_STEP as u64 <= CAPACITY_MAX
     );
@@ -22,7 +22,7 @@ const _: () = {
     assert!(CELL_BYTES_MAX.is_multiple_of(CELL_STEP));
 };
 
-/// Why a layout is impossible.
+/// The reason why a layout is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LayoutError {
     #[error("({data}, {parity}) blocks are not possible")]
@@ -35,8 +35,8 @@ pub enum LayoutError {
     Policies(String),
 }
 
-/// The geometry of a span in blocks: `stripes` stripes, each with `data` cells of `cell_size` bytes and
-/// `parity` cells. With one data block the span is mirrored, and every block holds the same.
+/// The geometry of a span that is stored in blocks: `stripes` stripes, each with `data` cells of `cell_size`
+/// bytes and `parity` cells. A span with one data block is mirrored, so all its blocks are identical.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Layout {
     data: u32,
@@ -70,8 +70,8 @@ impl Layout {
         Ok(Layout { data, parity, stripes, cell_size, fitting: None })
     }
 
-    /// Cuts a span of `size` bytes (1 to [`SPAN_BYTES_MAX`]) into cells of about `cell_target` bytes. There
-    /// are as few stripes as that allows, and all cells have the same length, so that padding stays under
+    /// Divides a span of `size` bytes (1 to [`SPAN_BYTES_MAX`]) into cells of about `cell_target` bytes. Uses
+    /// as few stripes as that allows and gives all cells the same length, so that padding stays under
     /// [`CELL_STEP`] per cell (CL-8).
     pub fn choose(size: u32, data: u32, parity: u32, cell_target: u32) -> Result<Layout, LayoutError> {
         if data == 0 {
@@ -84,7 +84,8 @@ impl Layout {
         Layout::new(data, parity, per_block.div_ceil(cell_size), cell_size, size)
     }
 
-    /// Lets the cluster choose another layout within these limits. `None` and [`Fit::Exact`] make it exact.
+    /// Allows the cluster to choose another layout within the limits in `fitting`. With `None` or
+    /// [`Fit::Exact`], the layout is fixed.
     #[must_use]
     pub fn with_fitting(self, fitting: Option<Fitting>) -> Layout {
         Layout { fitting: fitting.filter(|fitting| fitting.fit() != Fit::Exact), ..self }
@@ -98,10 +99,11 @@ impl Layout {
         self.fitting.unwrap_or_default().fit()
     }
 
-    /// How its span of `size` bytes is stored in the layout that the cluster has chosen, with cells of about the same length.
+    /// Returns how this layout's span of `size` bytes is stored in the layout `to` that the cluster has
+    /// chosen, keeping about the same cell size.
     pub fn refitted(&self, size: u32, to: SpanLayout) -> Result<Storage, LayoutError> {
         let SpanLayout { storage_class, data, parity } = to;
-        // The cells of a single stripe do not show how long they might be.
+        // With a single stripe, the cell size does not reveal the original target size.
         let least = if self.stripes == 1 { policy::DEFAULT_CELL_BYTES } else { 0 };
         let layout = Layout::choose(size, data, parity, self.cell_size.next_power_of_two().max(least))?;
         let storage_class =
@@ -117,7 +119,7 @@ impl Layout {
         self.parity as usize
     }
 
-    /// The number of data and parity blocks.
+    /// Returns the total number of data and parity blocks.
     pub fn blocks(&self) -> usize {
         (self.data + self.parity) as usize
     }
@@ -134,17 +136,17 @@ impl Layout {
         self.data == 1
     }
 
-    /// Bytes of one block.
+    /// Returns the size of one block in bytes.
     pub fn block_size(&self) -> u32 {
         self.stripes * self.cell_size
     }
 
-    /// Bytes of all data blocks together: the span and its padding.
+    /// Returns the total size of all data blocks in bytes, which is the span plus its padding.
     pub fn capacity(&self) -> usize {
         self.data as usize * self.block_size() as usize
     }
 
-    /// Bytes of data in one stripe.
+    /// Returns the number of data bytes in one stripe.
     pub fn stripe_size(&self) -> usize {
         self.data as usize * self.cell_size as usize
     }
@@ -158,7 +160,7 @@ pub enum Storage {
 }
 
 impl Storage {
-    /// The bytes of all blocks, with the parity.
+    /// Returns the total size of all blocks in bytes, including parity.
     pub fn block_bytes(&self) -> u64 {
         match self {
             Storage::Inline => 0,
@@ -168,7 +170,7 @@ impl Storage {
         }
     }
 
-    /// How a span that was cut for disks is stored in a bucket.
+    /// Returns how a span that was sized for disks is stored in a cloud bucket.
     pub fn object(size: u32) -> Result<Storage, LayoutError> {
         Ok(Storage::Blocks {
             layout: Layout::choose(size, 1, 0, policy::DEFAULT_CELL_BYTES)?,
@@ -177,7 +179,7 @@ impl Storage {
     }
 }
 
-/// Policies that are complete and valid, and so can say how files are stored.
+/// Complete, validated policies that determine how files are stored.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rules {
     span: Vec<SpanRule>,
@@ -185,12 +187,12 @@ pub struct Rules {
     cell_target: u32,
     fitting: Option<Fitting>,
     cloud_is_disks: bool,
-    /// Spans that were written to disks may be in a bucket later.
+    /// Whether spans that were written to disks may later be in a cloud bucket.
     pub(crate) leaves_disks: bool,
 }
 
 impl Rules {
-    /// Checks the policies. The defaults replace those that are unset.
+    /// Validates the policies, and uses the defaults for any that are unset.
     pub fn new(policies: &Policies) -> Result<Rules, LayoutError> {
         policy::validate(policies).map_err(LayoutError::Policies)?;
         let complete = policy::inherit(policies.clone(), &policy::defaults());
@@ -206,24 +208,25 @@ impl Rules {
         })
     }
 
-    /// For a cluster that has disks of the class of buckets, as earlier releases allowed. Spans need their parity there.
+    /// Sets whether the cluster has disks in the storage class of cloud buckets, which earlier releases
+    /// allowed. Spans on such disks still need parity.
     #[must_use]
     pub fn with_cloud_on_disks(self, cloud_is_disks: bool) -> Rules {
         Rules { cloud_is_disks, ..self }
     }
 
-    /// The size of the spans that longer files are cut into.
+    /// Returns the size of the spans that larger files are split into.
     pub fn span_bytes_max(&self) -> u32 {
         self.span.last().map_or(SPAN_BYTES_MAX, |rule| rule.max_size)
     }
 
-    /// Files up to this size are stored in the metadata.
+    /// Returns the maximum size of a file that is stored inline in the metadata.
     pub fn inline_bytes_max(&self) -> u32 {
         let inline = self.span.iter().take_while(|rule| rule.data == 0).last();
         inline.map_or(0, |rule| rule.max_size.min(INLINE_BYTES_MAX))
     }
 
-    /// How a span of `size` bytes is stored. It has at most [`Rules::span_bytes_max`].
+    /// Returns how a span of `size` bytes is stored. `size` must be at most [`Rules::span_bytes_max`].
     pub fn storage(&self, size: u32) -> Result<Storage, LayoutError> {
         let too_long = LayoutError::Capacity { capacity: u64::from(self.span_bytes_max()), size };
         let rule = self.span.iter().find(|rule| rule.max_size >= size).ok_or(too_long)?;
@@ -233,7 +236,7 @@ impl Rules {
         self.in_blocks(size, rule.data, rule.parity)
     }
 
-    /// As [`Rules::storage`], but in blocks also if the span is short.
+    /// Like [`Rules::storage`], but uses blocks even if the span is small enough to be inline.
     pub fn never_inline(&self, size: u32) -> Result<Storage, LayoutError> {
         match self.storage(size)? {
             Storage::Inline => self.smallest_in_blocks(size),
@@ -241,15 +244,16 @@ impl Rules {
         }
     }
 
-    /// How a span of `size` bytes is stored in blocks, however short it is: by the first rule that has
-    /// blocks.
+    /// Returns how a span of `size` bytes is stored under the first rule that uses blocks, however small the
+    /// span is.
     pub fn smallest_in_blocks(&self, size: u32) -> Result<Storage, LayoutError> {
         let rule = self.span.iter().find(|rule| rule.data > 0);
         let (data, parity) = rule.map_or((1, 2), |rule| (rule.data, rule.parity));
         self.in_blocks(size, data, parity)
     }
 
-    /// How a span of `size` bytes is stored in (data, parity) blocks, whatever the span policy says.
+    /// Returns how a span of `size` bytes is stored in `data` data blocks and `parity` parity blocks,
+    /// regardless of the span policy.
     pub fn in_blocks(&self, size: u32, data: u32, parity: u32) -> Result<Storage, LayoutError> {
         let layout = Layout::choose(size, data, parity, self.cell_target)?;
         let rule = self.block.iter().find(|rule| rule.max_size >= layout.block_size());
@@ -257,7 +261,7 @@ impl Rules {
         let none =
             || LayoutError::Policies(format!("no storage class for blocks of {}", layout.block_size()));
         let storage_class = class.ok_or_else(none)?;
-        // The cloud keeps its own copies.
+        // Cloud storage provides its own redundancy.
         let is_object = storage_class == CLASS_CLOUD && !self.cloud_is_disks;
         let layout = if is_object { Layout::choose(size, 1, 0, self.cell_target)? } else { layout };
         let fitting = self.fitting.filter(|_| storage_class != CLASS_CLOUD);
@@ -335,7 +339,7 @@ mod tests {
             let layout = Layout::choose(size, data, parity, target).unwrap();
             prop_assert!(layout.capacity() >= size as usize);
             prop_assert!(layout.cell_size.is_multiple_of(CELL_STEP));
-            // CL-8
+            // The padding stays within the bound of CL-8.
             let cells = u64::from(layout.stripes) * u64::from(data);
             prop_assert!(layout.capacity() as u64 - u64::from(size) < cells * u64::from(CELL_STEP) + u64::from(data));
             // The last stripe is not all padding.

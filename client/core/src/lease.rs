@@ -1,13 +1,14 @@
-//! The holder's side of a lease: when to renew it, and for how long to rely on it (LE-5).
+//! The holder's side of a lease: when to renew it, and how long to rely on it (LE-5).
 //!
-//! Times are those of a steady clock that goes on while the host sleeps. They count from when a request was first *sent*: the leader's timer
-//! began after that, and the reply may have been on its way for any time.
+//! Times come from a monotonic clock that keeps running while the host is suspended. They are measured from
+//! when a request was first *sent*, because the leader's timer started after that and the reply may have been
+//! delayed for any length of time.
 
 use std::time::Duration;
 
 use eggs_proto::Time;
 
-/// What the holder knows of its lease.
+/// The holder's view of its lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Tenure {
     lifetime: Duration,
@@ -16,12 +17,14 @@ pub struct Tenure {
 }
 
 impl Tenure {
-    /// The request that was `sent` has taken the lease, and its reply has named `ends_at`.
+    /// Creates the state for a lease that was taken by a request sent at `sent`, whose reply reported
+    /// `ends_at`.
     pub fn new(lifetime: Duration, sent: Duration, ends_at: Time) -> Tenure {
         Tenure { lifetime, sent, ends_at }
     }
 
-    /// The same for a renewal. It restores trust that has run out, because a lease that has ended is never renewed.
+    /// Records a renewal that was sent at `sent` and whose reply reported `ends_at`. This restores trust even
+    /// if it had run out, because an expired lease is never renewed.
     pub fn renewed(&mut self, sent: Duration, ends_at: Time) {
         (self.sent, self.ends_at) = (self.sent.max(sent), self.ends_at.max(ends_at));
     }
@@ -30,12 +33,13 @@ impl Tenure {
         self.sent + self.lifetime / 3
     }
 
-    /// When work under the lease should begin to stop, unless it is renewed.
+    /// Returns when work under the lease should start to wind down, unless the lease is renewed first.
     pub fn at_risk_from(&self) -> Duration {
         self.sent + self.lifetime * 3 / 5
     }
 
-    /// The last fifth is left for clocks that run at different speeds, and for what is in flight.
+    /// Returns until when the lease can be relied on. The last fifth of its lifetime is a margin for clock
+    /// drift and for requests in flight.
     pub fn trusted_until(&self) -> Duration {
         self.sent + self.lifetime * 4 / 5
     }
@@ -44,7 +48,7 @@ impl Tenure {
         now < self.trusted_until()
     }
 
-    /// The `not_after` of publications, in the cluster's time.
+    /// Returns the lease's expiry in cluster time, which is used as `not_after` when publishing files.
     pub fn ends_at(&self) -> Time {
         self.ends_at
     }

@@ -1,9 +1,11 @@
-//! Who still needs a version of a file (ADR 0057).
+//! Decides whether a version of a file is still needed (ADR 0057).
 //!
-//! [`Need`] lists what can need a version, [`Destroyer`] what can take something from it, and [`Destroyer::owes`] what each must do about
-//! each. The caller gathers the facts about a dead entry in a [`Version`], and [`Version::spared_from`] decides.
+//! [`Need`] lists the reasons why a version can be needed, [`Destroyer`] lists the operations that can remove
+//! or alter a version, and [`Destroyer::owes`] defines how each operation must treat each need. The caller
+//! gathers the facts about a dead entry in a [`Version`], and [`Version::spared_from`] decides.
 //!
-//! Shards check again what they can see themselves, because facts change between the question and the command.
+//! Shards recheck the facts that they can see themselves, because facts can change between the query and the
+//! command.
 
 pub mod history_limit;
 pub mod older;
@@ -16,32 +18,36 @@ use eggs_proto::{InodeId, Time};
 
 use crate::retention::{Rule, Verdict};
 
-/// What can need a version.
+/// A reason why a version can be needed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Need {
-    /// A living name leads to it.
+    /// A current name points to the version.
     Name,
-    /// The retention of the directory in which it was deleted or replaced.
+    /// The version is within the retention of the directory in which it was deleted or replaced.
     Retention,
-    /// A name that it had before it was moved, under the retention of that name's directory. An admin of that directory overrides it.
-    /// But no user has moved what `publish` has replaced, so there the path of the purge must have that directory, too.
+    /// A name that the version had before it was moved is within the retention of that name's directory. An
+    /// admin of that directory can override this. For a version that `publish` replaced, the purged path must
+    /// also contain that directory, because no user moved the version.
     OldName,
-    /// Another hard link, living or deleted, has it in its history.
+    /// Another hard link, current or deleted, has the version in its history.
     HardLink,
-    /// Another file has pieces of it.
+    /// Another file has pieces that refer to the version's contents.
     Borrower,
-    /// As [`Need::Snapshot`], and servers keep it from every login (BK-7). It keeps its redundancy, whatever policies say now.
+    /// Like [`Need::Snapshot`], but servers also protect the version from every login (BK-7). The version
+    /// keeps its redundancy, regardless of the current policies.
     LockedSnapshot,
-    /// A snapshot has it under any of its names, or is reached through it.
+    /// A snapshot contains the version under any of its names, or the path to a snapshot leads through it.
     Snapshot,
-    /// A program writes, reads or follows it.
+    /// A program is writing, reading or following the version.
     InUse,
-    /// Its entry has an object lock or a legal hold, which shards check themselves (SH-31). It keeps its redundancy, too.
+    /// The version's entry has an object lock or a legal hold, which shards enforce themselves (SH-31). The
+    /// version also keeps its redundancy.
     ObjectLock,
 }
 
 impl Need {
-    /// If a version has several needs, the first is reported. An object lock is last, so a purge that breaks locks may take what it names.
+    /// All needs, in the order of reporting: if a version has several, the first is reported. The object lock
+    /// comes last, so a purge that breaks locks may remove any version for which it is reported.
     pub const ALL: [Need; 9] = [
         Need::Name,
         Need::Retention,
@@ -54,7 +60,7 @@ impl Need {
         Need::ObjectLock,
     ];
 
-    /// Its name in messages between programs, and in JSON.
+    /// Returns the name of this need in messages between programs and in JSON.
     pub fn name(self) -> &'static str {
         match self {
             Need::Name => "name",
@@ -69,7 +75,7 @@ impl Need {
         }
     }
 
-    /// Completes "kept by".
+    /// Returns a description that completes the phrase "kept by".
     pub fn keeper(self) -> &'static str {
         match self {
             Need::Name => "a current name",
@@ -85,25 +91,25 @@ impl Need {
     }
 }
 
-/// What removes versions, or changes how they are stored.
+/// An operation that removes versions or changes how they are stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Destroyer {
     Purge,
     Collection,
-    /// The collector, where a quota limits history. See [`history_limit`].
+    /// Garbage collection where a quota limits history. See [`history_limit`].
     HistoryLimit,
     Restripe,
     Tiering,
 }
 
-/// What a destroyer must do about a need.
+/// How a `Destroyer` must treat a version that has a given need.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Duty {
-    /// It leaves the version and its entry.
+    /// Leave the version and its entry untouched.
     Spare,
-    /// It may go ahead, but the contents stay readable for what needs them.
+    /// Proceed, but keep the contents readable for whatever needs them.
     KeepContents,
-    /// It may store the version differently, with no less redundancy than the need asks for.
+    /// The version may be stored differently, but with at least the redundancy that the need requires.
     KeepRedundancy,
     Nothing,
 }
@@ -120,9 +126,10 @@ impl Destroyer {
     pub fn owes(self, need: Need) -> Duty {
         match self {
             Destroyer::Purge | Destroyer::Collection | Destroyer::HistoryLimit => match need {
-                // Ending that early is what a purge and a limit are for.
+                // Ending retention early is the purpose of a purge and of a history limit.
                 Need::Retention if self != Destroyer::Collection => Duty::Nothing,
-                // No dead entry owns what has a name (SH-16), and a lender stays without one (LN-1).
+                // A dead entry never owns an inode that still has a name (SH-16), and a lender is kept as a
+                // nameless file (LN-1).
                 Need::Name | Need::Borrower => Duty::KeepContents,
                 Need::Retention
                 | Need::OldName
@@ -134,9 +141,9 @@ impl Destroyer {
             },
             Destroyer::Restripe | Destroyer::Tiering => match need {
                 Need::InUse => Duty::KeepContents,
-                // People archive files by moving them, and history alone must not keep the disks full.
+                // Users archive files by moving them, and history alone must not keep the disks full.
                 Need::OldName if self == Destroyer::Tiering => Duty::KeepContents,
-                // A bucket loses nothing, and no login can remove it while there is a lock.
+                // A cloud bucket does not lose data, and no login can remove the bucket while a lock exists.
                 Need::LockedSnapshot | Need::ObjectLock if self == Destroyer::Tiering => Duty::KeepContents,
                 Need::Name
                 | Need::LockedSnapshot
@@ -151,7 +158,8 @@ impl Destroyer {
     }
 }
 
-/// Why a version is spared. A time says how long that lasts at least.
+/// The reason why a version is spared. A time in a variant is the earliest time at which the reason can
+/// expire.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Reason {
     Retention(Time),
@@ -176,30 +184,32 @@ impl Reason {
     }
 }
 
-/// A dead entry, and what keeps it in its directory.
+/// A dead entry, with the reasons that keep it in its directory.
 #[derive(Debug, Clone, PartialEq)]
 pub struct DeadName {
     pub directory: InodeId,
     pub entry: DeadEntry,
     pub owned: bool,
-    /// Until when policies keep it, if they still do.
+    /// The time until which policies keep the entry, or `None` if they no longer do.
     pub kept_until: Option<Time>,
-    /// A snapshot that has it, or is reached through it.
+    /// A snapshot that contains the entry, or whose path leads through it.
     pub pin: Option<Pin>,
-    /// The user who purges may remove the history of its directory, too.
+    /// Whether the user who purges is also allowed to remove the history of the entry's directory.
     pub is_covered: bool,
-    /// The path of the purge does not have its directory. Only the [`Version::published_name`] and versions of keys need this.
+    /// Whether the entry's directory is outside the purged path. Only needed for the
+    /// [`Version::published_name`] and for versions of keys.
     pub is_outside: bool,
-    /// When it began, if `versioning` keeps it.
+    /// The entry's creation time, if the policy `versioning` keeps the entry.
     pub version_since: Option<Time>,
     /// See [`is_replaced`].
     pub is_replaced: bool,
-    /// It has the object lock.
+    /// The entry's version state, which includes its object lock.
     pub state: VersionState,
 }
 
 impl DeadName {
-    /// `way` is the snapshot that is reached through the entry (GC-9). `newer` is as in [`Rule::judge`].
+    /// Evaluates `rule` for a dead entry. `way` is the snapshot whose path leads through the entry (GC-9).
+    /// `newer` has the same meaning as in [`Rule::judge`].
     pub fn new(
         directory: InodeId,
         entry: &Entry,
@@ -223,7 +233,7 @@ impl DeadName {
         }
     }
 
-    /// An entry that no policy keeps.
+    /// Describes a dead entry that no policy keeps.
     pub fn expired(directory: InodeId, entry: &Entry, pin: Option<&Pin>) -> DeadName {
         let Entry { died_at, target, owned, .. } = *entry;
         DeadName {
@@ -245,43 +255,45 @@ impl DeadName {
     }
 }
 
-/// Whether `publish` removes what it has replaced under this name.
+/// Returns whether `name` is the name under which `publish` removes the inode that it has replaced.
 pub fn is_replaced_name(name: &[u8]) -> bool {
     name.ends_with(REPLACED)
 }
 
-/// Whether this is one of the two names that `publish` gives to what it has replaced: the staging name, and the one after it.
+/// Returns whether `entry` is one of the two names that `publish` gives to the inode that it replaces: the
+/// staging name, or the name that follows it.
 pub fn is_replaced(entry: &Entry) -> bool {
     is_replaced_name(&entry.name) || entry.went_to.as_ref().is_some_and(|next| is_replaced_name(&next.name))
 }
 
-/// The entry that an inode had before it was moved or undeleted to this one. It may be gone.
+/// Returns the entry that an inode had before it was moved or undeleted to `entry`. The older entry may no
+/// longer exist.
 pub fn older_name(entry: &Entry) -> Option<DeadEntry> {
     let older = entry.came_from.as_ref()?;
     let died_at = if older.died_at == 0 { entry.created_at } else { older.died_at };
     Some(DeadEntry { directory: older.directory, name: older.name.clone(), died_at, target: entry.target })
 }
 
-/// The facts about a dead entry that decide whether it may go.
+/// The facts that decide whether a dead entry may be removed.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Version {
     pub name: DeadName,
-    /// The names that its inode had before, newest first. Only the last name owns the inode, but the others lead back from there, so
-    /// each is needed while an older one is.
+    /// The inode's former names, newest first. Only the last name owns the inode, but the former names form a
+    /// chain that leads back from it, so each is needed as long as an older one is.
     pub older: Vec<DeadName>,
     /// The file that the entry owns.
     pub file: Option<Attributes>,
-    /// Of an old version of a file with hard links: how many of these, living or deleted, a purge does not cover. For the collector,
-    /// their retention is in the rule of the anchor.
+    /// For an old version of a file with hard links, the number of links (current or deleted) that a purge
+    /// does not cover. For the collector, their retention is part of the anchor's rule.
     pub other_links: u32,
 }
 
 impl Version {
-    /// Why a destroyer must leave the entry. `None` if it may go.
+    /// Returns why `destroyer` must keep the entry, or `None` if it may be removed.
     ///
-    /// If a purge must leave a directory for [`Need::OldName`], it must leave all that is below it, too.
+    /// If a purge must keep a directory because of [`Need::OldName`], it must also keep everything below it.
     pub fn spared_from(&self, destroyer: Destroyer, now: Time) -> Option<Reason> {
-        // This is reported before a snapshot, which may keep only a part of a tree.
+        // Report this reason before a snapshot, which may keep only part of a tree.
         if destroyer == Destroyer::Purge
             && let Some(reason) = self.kept_where_published()
         {
@@ -300,13 +312,14 @@ impl Version {
         })
     }
 
-    /// Of what `publish` has replaced in another directory: the index in `older` of the name that it had there.
+    /// If `publish` replaced this inode in another directory, returns the index in `older` of the name that
+    /// it had there.
     pub fn published_name(&self) -> Option<usize> {
         let index = self.older.iter().position(|older| !older.is_replaced)?;
         (self.name.is_replaced && self.older[index].directory != self.name.directory).then_some(index)
     }
 
-    /// A name by which it is a version of a key that the path of the purge does not have.
+    /// Returns a name under which this inode is a version of a key outside the purged path.
     pub fn key_outside(&self) -> Option<&DeadName> {
         [&self.name]
             .into_iter()
@@ -314,7 +327,7 @@ impl Version {
             .find(|name| name.is_outside && name.version_since.is_some())
     }
 
-    /// A snapshot for each of its names that one has.
+    /// Returns a snapshot for each of the inode's names that a snapshot keeps.
     fn pins(&self) -> impl Iterator<Item = &Pin> {
         [&self.name].into_iter().chain(&self.older).filter_map(|name| name.pin.as_ref())
     }
@@ -327,7 +340,8 @@ impl Version {
 
     fn old_name(&self, destroyer: Destroyer, now: Time) -> Option<Reason> {
         let counts = |older: &&DeadName| {
-            // The collector removes names in the order in which the inode had them, kept or not (GC-2).
+            // The collector removes names in the order in which the inode had them, whether or not they are
+            // retained (GC-2).
             destroyer != Destroyer::Purge || self.is_kept_elsewhere(older)
         };
         let older = self.older.iter().filter(counts).max_by_key(|older| older.kept_until);
@@ -336,7 +350,7 @@ impl Version {
     }
 
     fn is_kept_elsewhere(&self, older: &DeadName) -> bool {
-        // A directory takes its history along when it is moved. An entry of an anchor was never a name.
+        // A directory's history moves with it. An entry in an anchor was never a name.
         let is_of_file = !InodeId(older.entry.target).is_directory() && !older.directory.is_anchor();
         is_of_file
             && older.kept_until.is_some()
@@ -346,11 +360,12 @@ impl Version {
 
     fn in_use_until(&self, destroyer: Destroyer) -> Option<Time> {
         let file = self.file.as_ref().filter(|_| self.name.owned)?;
-        // A link has the attributes of the present version, which stays while it has another name.
+        // A link has the attributes of the current version, which is kept as long as it has another name.
         if InodeId(self.name.entry.target).is_link() && file.linked.is_some_and(|linked| linked.names > 0) {
             return None;
         }
-        // Nothing releases a hold without a holder, and full disks cannot wait for its hour.
+        // A purge ignores `held_until`: a hold without a holder is never released, and full disks cannot wait
+        // an hour for it to expire.
         let held_until = if destroyer == Destroyer::Purge { 0 } else { file.held_until };
         Some(Time(file.in_use_until.max(held_until)))
     }

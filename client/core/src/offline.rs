@@ -1,6 +1,8 @@
-//! The last answers of the shards, which a client gives again while they are away (ADR 0049).
+//! Caches the shards' most recent replies, so that a client can serve them while the shards are unreachable
+//! (ADR 0049).
 //!
-//! What others have changed since is missed. What this client changes is forgotten, so it never reads an older state than it has written.
+//! Cached replies miss changes that other clients have made since. This client's own changes invalidate the
+//! affected replies, so it never reads an older state than it has written.
 
 use std::collections::BTreeMap;
 
@@ -8,16 +10,18 @@ use bytes::Bytes;
 use eggs_proto::pb::{shard_reply, shard_request};
 use eggs_proto::{InodeId, Message as _, pb};
 
-/// Requests and answers are kept in two generations of this many bytes. The older one goes when the newer one is full.
+/// Size of each of the two generations of cached requests and replies. When the newer generation is full, the
+/// older one is dropped.
 const GENERATION_BYTES: usize = 32 << 20;
-/// What an entry takes beside its request and its answer.
+/// Memory overhead of an entry, in addition to its request and its reply.
 const ENTRY_BYTES: usize = 200;
-/// After the attributes of this many inodes have changed, all answers are forgotten.
+/// Maximum number of inodes with changed attributes that are tracked. At this limit, the whole cache is
+/// cleared.
 const CHANGED_MAX: usize = 200_000;
-/// No entry has this name, so it stands for all of them.
+/// The name under which listings are cached. No directory entry can have this name.
 const LISTING: Bytes = Bytes::from_static(b"/");
 
-/// A read that can be remembered: about one name of a directory, or about an inode.
+/// A cacheable read request, either for one name in a directory or for an inode.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Question {
     inode: InodeId,
@@ -26,12 +30,13 @@ pub struct Question {
 }
 
 impl Question {
-    /// Makes the request ask for all there is about its name or page, so that one answer serves every later request about it.
+    /// Returns the cache key for `op`, or `None` if it is not cacheable. Rewrites the request to fetch all
+    /// information about its name or page, so that one reply can serve every later request for it.
     pub fn of(op: &mut shard_request::Op) -> Option<Question> {
         use shard_request::Op;
         let (inode, name) = match op {
             Op::Walk(walk) if walk.second.is_none() => {
-                // The caller goes on with the other names, as it does at the end of a shard.
+                // The caller continues with the remaining components, as it does at a shard boundary.
                 walk.components.truncate(1);
                 walk.knows_links |= !walk.want_spans;
                 (walk.want_attributes, walk.want_spans) = (true, true);
@@ -42,7 +47,7 @@ impl Question {
                 (list.directory, LISTING)
             }
             Op::Stat(stat) => (stat.inode, Bytes::new()),
-            // Contents never change.
+            // File contents are immutable, so these replies are not tied to an inode or a name.
             Op::GetSpans(_) | Op::GetPieces(_) | Op::OpenMany(_) => (0, Bytes::new()),
             _ => return None,
         };
@@ -54,24 +59,26 @@ impl Question {
 
 #[derive(Debug, Default)]
 struct Entry {
-    /// An encoded [`pb::ShardReply`], which keeps no buffer of the network alive.
+    /// The reply as an encoded [`pb::ShardReply`], so that it does not keep a network buffer alive.
     answer: Option<Vec<u8>>,
-    /// An answer to an earlier read may be older than a change.
+    /// Number of the earliest read whose reply is accepted. The reply to an earlier read may predate a
+    /// change.
     since: u64,
 }
 
 #[derive(Debug, Default)]
 pub struct Answers {
-    /// The newer generation comes first.
+    /// The two generations of entries, newer first.
     generations: [BTreeMap<Question, Entry>; 2],
     bytes: usize,
     reads: u64,
-    /// Inodes whose attributes or anchored contents have changed, with the last read before that. Answers about their names are void.
+    /// Inodes whose attributes or anchored contents have changed, each with the number of the last read
+    /// before the change. Older replies that mention these inodes are stale.
     changed: BTreeMap<u64, u64>,
 }
 
 impl Answers {
-    /// Call this before a read is sent. Returns the number for [`Answers::answered`].
+    /// Registers a read before it is sent. Returns the number to pass to [`Answers::answered`].
     pub fn asked(&mut self, question: &Question) -> u64 {
         self.reads += 1;
         if !self.generations[0].contains_key(question) {
@@ -100,7 +107,7 @@ impl Answers {
     pub fn last(&self, question: &Question) -> Option<shard_reply::Result> {
         let entry = self.generations.iter().find_map(|entries| entries.get(question))?;
         let answer = entry.answer.as_ref()?;
-        // Inodes are `fixed64` in every kind of reply. A match by chance only loses an answer.
+        // Inode ids are encoded as `fixed64` in every kind of reply. A false match only loses a cached reply.
         let mut mentioned = answer.windows(8).filter_map(|id| Some(u64::from_le_bytes(id.try_into().ok()?)));
         if mentioned.any(|inode| self.changed.get(&inode).is_some_and(|&before| entry.since <= before)) {
             return None;
@@ -108,7 +115,8 @@ impl Answers {
         pb::ShardReply::decode_slice(answer).ok()?.result
     }
 
-    /// Forgets a name and the listings of its directory. The empty name stands for the attributes of its inode.
+    /// Invalidates a name and the listings of its directory. An empty name stands for the attributes of
+    /// `inode`.
     pub fn forget(&mut self, inode: InodeId, name: &Bytes) {
         if self.changed.len() >= CHANGED_MAX {
             self.forget_all();

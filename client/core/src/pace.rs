@@ -1,24 +1,28 @@
-//! Tells a slow host and a hung disk from a full link (CL-22).
+//! Distinguishes a slow host or a hung disk from a saturated network link (CL-22).
 //!
-//! The time that a block takes cannot do that, since on a full link all blocks take long. So a block is compared with the others of
-//! its span, and with what its connection has carried meanwhile.
+//! The duration of a transfer alone is not enough, because all blocks are slow on a saturated link. Instead,
+//! a block is compared with the other blocks of its span, and with the traffic that its connection has
+//! carried in the meantime.
 
 use std::time::Duration;
 
-/// A block is far behind if its rest takes this many times as long as all of it would on a usual host.
+/// A block is far behind if its remaining bytes would take `BEHIND_FACTOR` times as long as the whole block
+/// would take on a typical host.
 const BEHIND_FACTOR: f64 = 3.0;
-/// Rates of a shorter time mostly show how the connections have started.
+/// Minimum duration of a transfer before its rate is compared. Earlier rates mostly reflect connection
+/// startup.
 pub const COMPARED_AFTER: Duration = Duration::from_millis(800);
-/// A host sends its answers in turns. So a fetch was passed over once the host has sent this many times what all of them have asked for.
+/// A host sends its replies in turns, so a fetch counts as skipped once the host has sent `TURNS` times the
+/// bytes that all running fetches have requested.
 const TURNS: u64 = 2;
 
-/// A block, or a range of one, that is on its way or has arrived.
+/// Progress of a running or completed transfer of a block, or of a range of a block.
 #[derive(Debug, Clone, Copy)]
 pub struct Transfer {
     pub length: u64,
     pub done: u64,
     pub took: Duration,
-    /// What the connection to its host has carried in that time, for any block.
+    /// Bytes that the connection to the block's host has carried during `took`, for any block.
     pub host_bytes: u64,
 }
 
@@ -27,7 +31,7 @@ impl Transfer {
         self.host_bytes.max(self.done) as f64 / self.took.as_secs_f64().max(1e-6)
     }
 
-    /// Whether it is quicker to begin again on a host like those of the `others`.
+    /// Returns whether it would be faster to start over on a host as fast as the hosts of `others`.
     pub fn is_far_behind(&self, others: &[Transfer]) -> bool {
         if self.took < COMPARED_AFTER || others.is_empty() {
             return false;
@@ -40,19 +44,20 @@ impl Transfer {
     }
 }
 
-/// The time since a fetch was sent, or has last got a message.
+/// The period since a fetch was sent or last received a message.
 #[derive(Debug, Clone, Copy)]
 pub struct Wait {
     pub lasts: Duration,
-    /// What its host has sent meanwhile, and for how long it has sent nothing.
+    /// Bytes that the fetch's host has sent during the wait. `host_quiet_for` is how long the host has sent
+    /// nothing.
     pub host_bytes: u64,
     pub host_quiet_for: Duration,
-    /// What all running fetches have asked of that host.
+    /// Total bytes that all running fetches have requested from the host.
     pub asked_bytes: u64,
 }
 
 impl Wait {
-    /// The part that a full link does not explain.
+    /// Returns the part of the wait that a saturated link does not explain.
     pub fn stalled_for(&self) -> Duration {
         let is_passed_over = self.host_bytes > TURNS * self.asked_bytes;
         if is_passed_over { self.lasts } else { self.lasts.min(self.host_quiet_for) }

@@ -1,6 +1,8 @@
-//! Reads from the caches of other hosts: which one is the home of a piece, when it is late, and when the origin is faster (ADR 0051).
+//! Reading from the caches of other hosts: which peer is the home of a piece (the peer that caches it), when
+//! a home is late, and when the origin is faster (ADR 0051).
 //!
-//! The *origin* of a span is where the cluster stores it. Times count from any instant that the driver chooses.
+//! The *origin* of a span is where the cluster stores it. Times are measured from an arbitrary instant that
+//! the driver chooses.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -10,22 +12,27 @@ use eggs_proto::{BlockId, pb};
 
 use crate::span::{Body, StoredSpan};
 
-/// A piece has as many whole cells as fit into this, and at least one.
+/// Target size of a piece. A piece has as many whole cells as fit into this size, and at least one.
 const PIECE_BYTES: u32 = 4 << 20;
-/// A home is late when it has sent nothing for this long, and has taken [`LATE_TIMES`] as long as expected.
+/// A home is late once it has sent nothing for `LATE_MIN` and has taken [`LATE_TIMES`] times as long as
+/// expected.
 const LATE_MIN: Duration = Duration::from_millis(500);
 const LATE_TIMES: u32 = 3;
-/// A home that was late or has failed is not asked for this long.
+/// How long a home is avoided after it was late or failed.
 const AVOIDED_FOR: Duration = Duration::from_secs(10);
-/// The origin is asked beside the peers only if they would take longer than this, since a cloud charges for it …
+/// Minimum expected wait for the peers before the origin is read in parallel with them. Cloud providers
+/// charge for reads from the origin.
 const HYBRID_AFTER: Duration = Duration::from_millis(200);
-/// … and if they had this many pieces in a row. Otherwise they are waiting for the origin themselves.
+/// Minimum number of consecutive cache hits at the peers before the origin is read in parallel with them.
+/// With fewer hits, the peers are waiting for the origin themselves.
 const HYBRID_HITS: u32 = 4;
-/// A rate is measured over about this much busy time. The first guess counts as [`GUESS_SECONDS`].
+/// Approximate busy time over which a rate is measured. The initial guess is weighted as [`GUESS_SECONDS`] of
+/// measurement.
 const MEASURED_SECONDS: f64 = 4.0;
 const GUESS_SECONDS: f64 = 0.05;
 
-/// The piece of a span that has the byte at `offset`. `None`: the span has no blocks, or ends before.
+/// Returns the piece of `span` that contains the byte at `offset`, or `None` if the span has no blocks or
+/// ends before `offset`.
 pub fn piece_at(span: &StoredSpan, offset: u32) -> Option<Range<u32>> {
     let Body::Blocks { layout, .. } = &span.body else { return None };
     let cell = layout.cell_size() as u32;
@@ -34,35 +41,37 @@ pub fn piece_at(span: &StoredSpan, offset: u32) -> Option<Range<u32>> {
     (offset < span.size).then(|| start..span.size.min(start + size))
 }
 
-/// Cuts a range where pieces end. Each part comes with the offset of its piece.
+/// Splits `range` at piece boundaries. Returns each part together with the offset of its piece.
 pub fn parts(span: &StoredSpan, range: Range<u32>) -> Vec<(u32, Range<u32>)> {
     let pieces = std::iter::successors(piece_at(span, range.start), |piece| piece_at(span, piece.end));
     let touched = pieces.take_while(|piece| piece.start < range.end);
     touched.map(|piece| (piece.start, piece.start.max(range.start)..piece.end.min(range.end))).collect()
 }
 
-/// The index of a piece's home, by rendezvous hashing. Caches get pieces by their sizes, and only the pieces of one that comes or goes move.
+/// Returns the index of a piece's home in `caches`, using rendezvous hashing. Caches get pieces according to
+/// their sizes, and when a cache joins or leaves, only its own pieces move.
 pub fn home(caches: &[pb::PeerCache], block: BlockId, piece: u32) -> Option<usize> {
     let score = |cache: &pb::PeerCache| {
         let mut hasher = blake3::Hasher::new();
         hasher.update(&block.0.to_le_bytes()).update(&piece.to_le_bytes()).update(cache.address.as_bytes());
         let [a, b, c, d, ..] = *hasher.finalize().as_bytes();
         let chance = (f64::from(u32::from_le_bytes([a, b, c, d])) + 0.5) / 2f64.powi(32);
-        // The room on a disk changes all the time, and pieces must not move with it.
+        // Round the capacity to a power of two, because a disk's free space changes constantly and pieces
+        // must not move with it.
         f64::from(1 << (cache.capacity_bytes >> 20).max(1).ilog2().min(30)) / -chance.ln()
     };
     caches.iter().map(score).enumerate().max_by(|a, b| a.1.total_cmp(&b.1)).map(|(index, _)| index)
 }
 
-/// Where a piece comes from.
+/// Where a piece is read from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Source {
     Peers,
-    /// Of a storage class, since their speeds differ.
+    /// The origin, by storage class, because the classes differ in speed.
     Origin(u8),
 }
 
-/// What one source has under way, and has delivered while it was busy.
+/// The bytes in flight from one source, and its throughput while it was busy.
 #[derive(Debug, Clone, Copy, Default)]
 struct Lane {
     in_flight: u64,
@@ -71,12 +80,12 @@ struct Lane {
     seconds: f64,
 }
 
-/// What a client knows of its peers and of the origins.
+/// A client's statistics about its peers and the origins.
 #[derive(Debug, Clone, Default)]
 pub struct Sources {
     lanes: BTreeMap<Source, Lane>,
     hits: u32,
-    /// By address, until when.
+    /// Addresses of the peers that are avoided, each with the time at which that ends.
     avoided: BTreeMap<String, Duration>,
     sending: BTreeMap<String, Duration>,
 }
@@ -104,7 +113,8 @@ impl Sources {
         lane.bytes += if has_come { bytes as f64 } else { 0.0 };
     }
 
-    /// A home has answered. One that had to fetch the piece says nothing of the speed of peers.
+    /// Records a reply from a home. A cache miss resets the measured rate, because a home that had to fetch
+    /// the piece does not show how fast the peers are.
     pub fn answered(&mut self, was_hit: bool, now: Duration) {
         self.hits = if was_hit { self.hits.saturating_add(1) } else { 0 };
         if !was_hit {
@@ -113,13 +123,14 @@ impl Sources {
         }
     }
 
-    /// A home has sent a part of some piece.
+    /// Records that the home at `address` has sent part of a piece.
     pub fn heard(&mut self, address: &str, now: Duration) {
         self.sending.retain(|_, until| *until > now);
         self.sending.insert(address.to_owned(), now + LATE_MIN);
     }
 
-    /// How much longer a home counts as slow, and not as late. Hybrid reads make up for a slow one.
+    /// Returns how much longer a home that has recently sent data counts as slow rather than late. Hybrid
+    /// reads compensate for a slow home.
     pub fn sends_for(&self, address: &str, now: Duration) -> Option<Duration> {
         self.sending.get(address).filter(|until| **until > now).map(|until| *until - now)
     }
@@ -133,21 +144,23 @@ impl Sources {
         self.avoided.get(address).is_some_and(|until| *until > now)
     }
 
-    /// How long a source would take for more bytes. `guess` is in bytes per second.
+    /// Estimates how long `source` would take to deliver `bytes` more bytes. `guess` is the initial rate
+    /// estimate in bytes per second.
     fn wait(&self, source: Source, bytes: u64, guess: u64) -> Duration {
         let lane = self.lanes.get(&source).copied().unwrap_or_default();
         let rate = (lane.bytes + guess.max(1) as f64 * GUESS_SECONDS) / (lane.seconds + GUESS_SECONDS);
         Duration::try_from_secs_f64((lane.in_flight + bytes) as f64 / rate).unwrap_or(Duration::MAX)
     }
 
-    /// Whether the origin should deliver these bytes, while the peers deliver others.
+    /// Returns whether the origin should deliver these bytes while the peers deliver others.
     pub fn is_origin_sooner(&self, class: u8, bytes: u64, guess: u64) -> bool {
         let at_peers = self.wait(Source::Peers, bytes, guess);
         self.hits >= HYBRID_HITS
             && at_peers > HYBRID_AFTER.max(self.wait(Source::Origin(class), bytes, guess))
     }
 
-    /// When a home that is asked now is late, unless it says that it is fetching.
+    /// Returns the time after which a request sent to a home now is late, unless the home reports that it is
+    /// fetching the piece.
     pub fn late_after(&self, bytes: u64, guess: u64) -> Duration {
         self.wait(Source::Peers, bytes, guess).saturating_mul(LATE_TIMES).max(LATE_MIN)
     }
@@ -185,7 +198,7 @@ mod tests {
         );
     }
 
-    /// Sources after peers have delivered ten pieces, one after the other, and have eight under way.
+    /// Returns the state after the peers have delivered ten pieces in sequence and have eight more in flight.
     fn after(each: Duration, were_hits: bool) -> Sources {
         let mut sources = Sources::default();
         for n in 0..10 {

@@ -1,11 +1,12 @@
-//! Files that borrow bytes of other files: how they are read, planned and published (docs/internals/adr/0045).
+//! Reading, planning and publishing files that borrow bytes from other files (docs/internals/adr/0045).
 //!
-//! A [`Catalog`] caches what the shards have said of some files. Whatever uses it returns a result, or says what it [`Need`]s. The
-//! caller fetches that, adds it and calls again. If a lender is gone or blocks have moved, it calls [`Catalog::forget`] first.
+//! A [`Catalog`] caches metadata from the shards for a set of files. Every function that uses it either
+//! returns a result or reports what it [`Need`]s. The caller fetches that metadata, adds it to the catalog
+//! and calls again. If a lender was deleted or blocks have moved, the caller calls [`Catalog::forget`] first.
 //!
-//! - To read: [`Catalog::extents`], then the [`reads`] of these.
-//! - To write: store new bytes in the file's own spans, and tell a [`Recipe`] of all else. Append the [`Plan::copies`] of its plan to
-//!   those spans, and send the requests that [`Lending`] names.
+//! - To read, call [`Catalog::extents`], and then perform the [`reads`] for those extents.
+//! - To write, store new bytes in the file's own spans, and describe everything else in a [`Recipe`]. Append
+//!   the [`Plan::copies`] of its plan to those spans, and send the requests that [`Lending`] returns.
 
 mod catalog;
 mod extents;
@@ -28,7 +29,8 @@ pub use lending::{LenderGone, Lending, LendingStep};
 pub use plan::{INLINE_CHANGE_BYTES_MAX, Limits, Plan, Recipe};
 pub use sums::CutCell;
 
-/// A reader follows this many lenders in a row, which ends a circle. Writers stay far below.
+/// Maximum length of a chain of lenders that a reader follows, so that a cycle terminates. Writers stay far
+/// below this limit.
 const HOPS_MAX: u32 = 128;
 
 /// Why the metadata of a file cannot be used.
@@ -44,37 +46,40 @@ pub enum PieceError {
     TooDeep,
     #[error("the bytes that were copied do not have the CRC of their pieces")]
     Copied,
-    /// No fault: [`Catalog::forget`], and ask again.
+    /// The file was restriped. This is not corruption: call [`Catalog::forget`] and retry.
     #[error("inode {0} has lost its pieces")]
     Restriped(InodeId),
 }
 
-/// Where the bytes of a piece are.
+/// Where the bytes of a piece are stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Source {
     Zeros,
-    /// In the file's own spans.
+    /// The file's own spans.
     Own,
-    /// In the contents of another file.
+    /// The contents of another file.
     Lender(InodeId),
 }
 
-/// A range of a file. Each position comes with the CRC of all bytes before it, so pieces are cut and joined without reading (CL-31).
+/// A range of a file. Each position includes the CRC of all bytes before it, so pieces can be split and
+/// joined without reading data (CL-31).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Piece {
-    /// The bytes of the file before this piece.
+    /// Length and CRC of the file's bytes before this piece.
     pub start: Crc,
-    /// Its own bytes.
+    /// Length and CRC of the piece's own bytes.
     pub sum: Crc,
     pub source: Source,
-    /// The bytes of the source before these.
+    /// Length and CRC of the source's bytes before the range that this piece refers to.
     pub before: Crc,
-    /// How many more lenders a read may pass. 0: the source stores these bytes.
+    /// Maximum number of further lenders that a read passes through. 0 means that the source stores the bytes
+    /// itself.
     pub depth: u32,
 }
 
 impl Piece {
-    /// `None` if it is empty, or ends beyond the largest offset.
+    /// Converts a piece from the wire format. Returns `None` if it is empty or ends beyond the largest
+    /// offset.
     fn from_wire(start: Crc, piece: &pb::Piece) -> Option<Piece> {
         start.length.max(piece.source_offset).checked_add(piece.size).filter(|_| piece.size > 0)?;
         let source = match (piece.zeros, piece.lender) {
@@ -106,7 +111,7 @@ impl Piece {
         }
     }
 
-    /// The offset of the first byte after it.
+    /// Returns the offset of the first byte after this piece.
     fn end(&self) -> u64 {
         self.start.length + self.sum.length
     }
@@ -115,7 +120,7 @@ impl Piece {
         self.before.length..self.before.length + self.sum.length
     }
 
-    /// What it has between two positions of its file.
+    /// Returns the part of this piece that lies between two positions of its file.
     fn cut(mut self, from: Crc, to: Crc) -> Piece {
         if to.length < self.end() {
             self.sum = to.after(self.start);
@@ -131,28 +136,28 @@ impl Piece {
     }
 }
 
-/// The size and CRC of a file up to the end of the last of these pieces.
+/// Returns the size and CRC of a file up to the end of the last of `pieces`.
 fn total(pieces: &[Piece]) -> Crc {
     pieces.last().map_or_else(Crc::default, |last| last.start.then(last.sum))
 }
 
-/// How many lenders in a row a read of these pieces may pass.
+/// Returns the length of the longest chain of lenders that a read of `pieces` may pass through.
 fn depth(pieces: &[Piece]) -> u32 {
     pieces.iter().filter(|piece| piece.lender().is_some()).map(|piece| piece.depth + 1).max().unwrap_or(0)
 }
 
-/// The pieces that have bytes of a range, which is not empty.
+/// Returns the pieces that overlap `range`, which must not be empty.
 fn touched<'a>(pieces: &'a [Piece], range: &Range<u64>) -> &'a [Piece] {
     let rest = &pieces[pieces.partition_point(|piece| piece.end() <= range.start)..];
     &rest[..rest.partition_point(|piece| piece.start.length < range.end)]
 }
 
-/// What the pieces have between two positions of their file.
+/// Returns the parts of `pieces` that lie between two positions of their file.
 fn between(pieces: &[Piece], from: Crc, to: Crc) -> impl Iterator<Item = Piece> {
     touched(pieces, &(from.length..to.length)).iter().map(move |piece| piece.cut(from, to))
 }
 
-/// Appends a piece, wherever it began before. It joins the last one if it continues that.
+/// Appends `piece`, ignoring its previous start. It is merged with the last piece if it continues that piece.
 fn push(pieces: &mut Vec<Piece>, piece: Piece) {
     match pieces.last_mut() {
         Some(last)
@@ -165,7 +170,7 @@ fn push(pieces: &mut Vec<Piece>, piece: Piece) {
     }
 }
 
-/// How many bytes each lender gives, the fewest first.
+/// Returns the number of bytes borrowed from each lender, in ascending order.
 fn lent_bytes<'a>(pieces: impl IntoIterator<Item = &'a Piece>) -> Vec<(u64, InodeId)> {
     let mut lent = std::collections::BTreeMap::new();
     for (lender, piece) in pieces.into_iter().filter_map(|piece| Some((piece.lender()?, piece))) {

@@ -1,29 +1,32 @@
-//! Decides whether a change fits the quotas above it, mostly without a request.
+//! Decides whether a change fits within the quotas above it, usually without a request.
 //!
-//! For each directory with a quota, a client keeps an estimate: the last exact usage, plus all that it has added since. It never subtracts,
-//! and takes the stored totals when those are higher, which is how it learns of other clients. The estimate alone can admit a change. Only
-//! an exact count that began after the change was asked for can refuse it, so room that was freed can be used at once (CL-40).
+//! For each directory with a quota, a client keeps an estimate: the last exact usage plus everything that it
+//! has added since. The client never subtracts from the estimate. It adopts the stored totals when they are
+//! higher, which is how it learns about other clients. The estimate alone can admit a change, but only an
+//! exact count that started after the change was requested can reject it, so freed space can be used
+//! immediately (CL-40).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use eggs_proto::{InodeId, pb};
 
-/// Limits and stored totals are read again after this time. The janitor updates the totals about as often.
+/// Age after which limits and stored totals are read again. The janitor updates the totals at about the same
+/// interval.
 pub const FRESH: Duration = Duration::from_secs(2);
-/// Of each map. An entry takes some 150 bytes.
+/// Maximum number of directories in each map of `Budgets`. An entry takes about 150 bytes.
 const DIRECTORIES_MAX: usize = 4096;
 
-/// What quotas count.
+/// An amount of the resources that quotas limit.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Amount {
     pub bytes: u64,
-    /// Files, symlinks and directories.
+    /// Number of files, symlinks and directories.
     pub entries: u64,
 }
 
 impl Amount {
-    /// One name with so many bytes.
+    /// Returns the amount for one entry of `bytes` bytes.
     pub fn entry(bytes: u64) -> Amount {
         Amount { bytes, entries: 1 }
     }
@@ -37,7 +40,7 @@ impl Amount {
         self.with(other, u64::saturating_add)
     }
 
-    /// Each part stops at 0.
+    /// Subtracts `other`, saturating each component at 0.
     #[must_use]
     pub fn minus(self, other: Amount) -> Amount {
         self.with(other, u64::saturating_sub)
@@ -52,7 +55,8 @@ pub enum Limit {
 }
 
 impl Limit {
-    /// The limit that `more` would exceed. A part that does not grow exceeds none, however much is used.
+    /// Returns the limit that adding `more` would exceed, if any. A component that does not grow never
+    /// exceeds its limit, however high its usage is.
     pub fn exceeded(quota: &pb::Quota, used: Amount, more: Amount) -> Option<Limit> {
         let all = used.plus(more);
         let bytes = quota.bytes.filter(|&limit| more.bytes > 0 && all.bytes > limit);
@@ -61,20 +65,22 @@ impl Limit {
     }
 }
 
-/// What [`Budgets::take`] answers.
+/// The result of [`Budgets::take`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Admission {
-    /// The amount is pending until [`Budgets::release`].
+    /// The amount was admitted, and is pending until [`Budgets::release`].
     Taken,
-    /// Read the directory's stored totals, call [`Budgets::refreshed`], and ask again. Only one caller is told so.
+    /// Read the directory's stored totals, call [`Budgets::refreshed`], and retry. Only one caller gets this
+    /// result.
     Refresh(InodeId),
-    /// Read its exact usage between [`Budgets::begin_count`] and [`Budgets::counted`], and ask again.
+    /// Read the directory's exact usage between [`Budgets::begin_count`] and [`Budgets::counted`], and retry.
     Count(InodeId),
-    /// `is_sure` is false if the change fits without what this client has added during the count, which may have been counted twice.
+    /// The change exceeds a limit. `is_sure` is false if it would fit without the amount that this client
+    /// added during the count, which may have been counted twice.
     Over { directory: InodeId, limit: Limit, used: Amount, is_sure: bool },
 }
 
-/// The tightest limits above a directory, each with what is left of it.
+/// The tightest limits above a directory, each as the limit and its remaining amount.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Headroom {
     pub bytes: Option<(u64, u64)>,
@@ -84,23 +90,24 @@ pub struct Headroom {
 #[derive(Debug, Default)]
 struct Account {
     quota: pb::Quota,
-    /// The estimate, without `pending`.
+    /// Estimated usage, excluding `pending`.
     used: Amount,
-    /// Admitted, and not stored yet.
+    /// The amount that has been admitted but not stored yet.
     pending: Amount,
-    /// Released since the latest count began, and how much that was when the count ended.
+    /// The amount released since the latest count began. `doubtful` is its value when that count ended.
     released: Amount,
     doubtful: Amount,
-    /// When the last finished count began.
+    /// Start time of the last completed count.
     counted_at: Option<Duration>,
     refreshed_at: Duration,
 }
 
-/// What one client knows of quotas. Times are since any beginning.
+/// One client's estimates of quota usage. Times are measured from an arbitrary instant.
 #[derive(Debug, Default)]
 pub struct Budgets {
     accounts: BTreeMap<InodeId, Account>,
-    /// The quotas at and above directories that no walk has led to, and since when they are known.
+    /// For directories that were not reached by a path walk, the quotas at and above them, and the time at
+    /// which those were learned.
     above: BTreeMap<InodeId, (Vec<InodeId>, Duration)>,
 }
 
@@ -112,12 +119,13 @@ impl Budgets {
         self.accounts.entry(directory).or_default()
     }
 
-    /// Takes `more` from all of these quotas, or from none. `asked`: when the caller first asked for it.
+    /// Reserves `more` in all of `quotas`, or in none of them. `asked` is the time of the caller's first
+    /// attempt.
     pub fn take(&mut self, quotas: &[InodeId], more: Amount, asked: Duration) -> Admission {
         self.take_without(quotas, more, Amount::default(), asked)
     }
 
-    /// As [`Budgets::take`], as if `leaving` were not in use.
+    /// Like [`Budgets::take`], but treats `leaving` as not in use.
     pub fn take_without(
         &mut self,
         quotas: &[InodeId],
@@ -153,7 +161,8 @@ impl Budgets {
         Admission::Taken
     }
 
-    /// What was taken is stored, or given up. It counts as used either way, because an estimate may be too high.
+    /// Releases a reservation after its change was stored or abandoned. The amount counts as used either way,
+    /// because the estimate is allowed to be too high.
     pub fn release(&mut self, quotas: &[InodeId], amount: Amount) {
         for &directory in quotas {
             let account = self.account(directory);
@@ -167,14 +176,16 @@ impl Budgets {
         (account.quota, account.used) = (quota, account.used.with(stored, u64::max));
     }
 
-    /// False: there is a count that began at `since` or later. The caller runs one count at a time.
+    /// Starts an exact count. Returns false if there already is a count that began at or after `since`. The
+    /// caller must run only one count at a time.
     pub fn begin_count(&mut self, directory: InodeId, since: Duration) -> bool {
         let account = self.account(directory);
         account.released = Amount::default();
         account.counted_at.is_none_or(|counted_at| counted_at < since)
     }
 
-    /// `found` is `None` if the cluster has not answered. Then the estimate must do.
+    /// Records the result of a count. `found` is `None` if the cluster did not reply, in which case the
+    /// estimate is used.
     pub fn counted(&mut self, directory: InodeId, began: Duration, found: Option<(pb::Quota, Amount)>) {
         let account = self.account(directory);
         (account.counted_at, account.refreshed_at, account.doubtful) =
@@ -200,7 +211,8 @@ impl Budgets {
         }
     }
 
-    /// What [`Budgets::learn_above`] was told of a directory within [`FRESH`].
+    /// Returns the quotas that were passed to [`Budgets::learn_above`] for `directory` within the last
+    /// [`FRESH`].
     pub fn above(&self, directory: InodeId, now: Duration) -> Option<Vec<InodeId>> {
         let (quotas, learned_at) = self.above.get(&directory)?;
         (now < *learned_at + FRESH).then(|| quotas.clone())
@@ -249,7 +261,7 @@ mod tests {
         assert_eq!(budgets.take(&[INNER], bytes(60), ms(1)), Count(INNER));
         count(&mut budgets, INNER, ms(1), 100, bytes(40));
         assert_eq!(budgets.take(&[INNER], bytes(60), ms(1)), Taken);
-        // A count does not see what is pending.
+        // A count does not include pending amounts.
         assert_eq!(budgets.take(&[INNER], bytes(1), ms(2)), Count(INNER));
         count(&mut budgets, INNER, ms(3), 100, bytes(40));
         assert!(!budgets.begin_count(INNER, ms(2)));

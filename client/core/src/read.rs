@@ -1,10 +1,9 @@
-//! Reads a range of one span: the cells that are needed, and others if those cannot be had (CL-1, CL-2,
-//! CL-3).
+//! Reads a range of one span. Fetches the cells that are needed, or other cells to reconstruct from if those
+//! are unavailable (CL-1, CL-2, CL-3).
 //!
-//! A whole block, of data or parity, is read the same way when it must be written again elsewhere.
+//! A whole data or parity block is read the same way when it must be rewritten elsewhere.
 //!
-//! The driver calls [`ReadSpan::poll`] until it returns nothing, does what each step says, and reports the
-//! result.
+//! The driver calls [`ReadSpan::poll`] until it returns `None`, performs each step, and reports the result.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -36,7 +35,7 @@ pub struct Fetch {
     pub length: u32,
 }
 
-/// What is wrong with a block.
+/// The kind of damage that a block has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Damage {
     Missing,
@@ -55,33 +54,34 @@ pub struct BadBlock {
 /// Why a fetch failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FetchFailure {
-    /// The block service answered that the block is missing or damaged, so it needs repair.
+    /// The block service reported that the block is missing or corrupt, so it needs repair.
     Damaged(Damage),
-    /// The block service answered that it cannot give the block, for example because its disk is lost.
+    /// The block service reported that it cannot serve the block, for example because its disk is lost.
     Refused(String),
-    /// There was no answer, or one that says nothing about the block. It may come later.
+    /// There was no reply, or the reply gave no information about the block. The block may be available
+    /// later.
     Unreachable(String),
 }
 
-/// What to do next.
+/// An action for the driver to perform.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ReadStep {
     Fetch(Fetch),
-    /// Tell the registry about a bad block. This comes once for each block.
+    /// Report a bad block to the registry. Returned only once per block.
     Report(BadBlock),
-    /// The bytes of the range, in order.
+    /// The read is complete. Contains the bytes of the range, in order.
     Done(Vec<Bytes>),
-    /// The bytes cannot be had. The text says what is missing.
+    /// The bytes cannot be read. The string describes what is missing.
     Lost(String),
 }
 
-/// What is known about a block service before it is asked.
+/// The known health of a block service before a request is sent to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Standing {
     Good,
-    /// It has recently kept readers waiting.
+    /// The service has recently kept readers waiting.
     Slow,
-    /// The registry says that it should not be read, or has not heard from it.
+    /// The registry reports that the service should not be read from, or has lost contact with it.
     Avoided,
 }
 
@@ -91,15 +91,16 @@ impl From<bool> for Standing {
     }
 }
 
-/// How much a block is worth asking. Lower is better.
+/// Preference for fetching from a block. Lower is better.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Rank {
     Good,
     Slow,
     Avoided,
-    /// Asked, and has not answered for a while.
+    /// A fetch from the block has been unanswered for a while.
     Late,
-    /// The block service has found damage in the block. Its other cells may be intact, so they are fetched one by one if needed.
+    /// The block service has found corruption in the block. The block's other cells may be intact, so they
+    /// are fetched one by one if needed.
     Corrupt,
     Failed,
 }
@@ -112,12 +113,12 @@ enum Cell {
     Bad,
 }
 
-/// What the read is after.
+/// The data that a read should return.
 #[derive(Debug, Clone, Copy)]
 enum Target {
     /// The bytes of the range.
     Bytes,
-    /// The cells of one block, of data or parity.
+    /// The cells of one data or parity block.
     Block(usize),
 }
 
@@ -127,31 +128,31 @@ struct Pending {
     stripes: Range<usize>,
 }
 
-/// Reads a range of a span.
+/// State machine that reads a range of a span.
 #[derive(Debug)]
 pub struct ReadSpan {
     span: Arc<StoredSpan>,
     target: Target,
     range: Range<usize>,
-    /// Stripes the range touches.
+    /// The stripes that the range overlaps.
     stripes: Range<usize>,
-    /// Of those stripes, block by block within a stripe.
+    /// The state of each cell in `stripes`, ordered by stripe and then by block.
     cells: Vec<Cell>,
     ranks: Vec<Rank>,
     why: BTreeMap<usize, String>,
     reported: Vec<bool>,
     pending: BTreeMap<u32, Pending>,
     next_fetch: u32,
-    /// Which mirror is asked first.
+    /// Selects which mirror is tried first.
     turn: usize,
     steps: VecDeque<ReadStep>,
     over: bool,
 }
 
 impl ReadSpan {
-    /// Reads `range`, which is counted from the beginning of the span and cut at its end. `standing` says
-    /// what is known about a service; `true` and `false` only say whether it is readable. `turn` spreads
-    /// readers over mirrors.
+    /// Starts reading `range`, which is relative to the start of the span and is clamped to its end.
+    /// `standing` returns the health of a service, or a `bool` that only indicates whether it is readable.
+    /// `turn` spreads readers over mirrors.
     pub fn new<S: Into<Standing>>(
         span: Arc<StoredSpan>,
         range: Range<u32>,
@@ -178,8 +179,8 @@ impl ReadSpan {
         read
     }
 
-    /// Reads the cells of one block, of data or parity, in some stripes: from where the block is, or computed
-    /// from the others. The span must be stored in blocks.
+    /// Starts reading the cells of one data or parity block in `stripes`, either from the block itself or by
+    /// reconstructing them from the other blocks. The span must be stored in blocks.
     pub fn block<S: Into<Standing>>(
         span: Arc<StoredSpan>,
         index: usize,
@@ -220,18 +221,18 @@ impl ReadSpan {
         }
     }
 
-    /// The next thing to do, if there is one now.
+    /// Returns the next action to perform, if one is ready.
     pub fn poll(&mut self) -> Option<ReadStep> {
         self.steps.pop_front()
     }
 
-    /// Whether the read still waits for this fetch. Fetches that are left when the read is over may be
-    /// dropped.
+    /// Returns whether the read is still waiting for `fetch`. Fetches that are outstanding when the read ends
+    /// may be dropped.
     pub fn waits_for(&self, fetch: u32) -> bool {
         !self.over && self.pending.contains_key(&fetch)
     }
 
-    /// The bytes of a fetch came, in pieces.
+    /// Reports that `fetch` succeeded, with its bytes in `pieces`.
     pub fn fetched(&mut self, fetch: u32, pieces: Vec<Bytes>) {
         let Some((layout, pending)) = self.take(fetch) else { return };
         let expected = pending.stripes.len() * layout.cell_size();
@@ -257,14 +258,14 @@ impl ReadSpan {
         self.advance(layout);
     }
 
-    /// A fetch failed.
+    /// Reports that `fetch` failed.
     pub fn failed(&mut self, fetch: u32, failure: FetchFailure) {
         if let Some((_, pending)) = self.take(fetch) {
             self.fail(pending, failure);
         }
     }
 
-    /// A fetch takes long. Others are asked too, and whichever comes first is used.
+    /// Reports that `fetch` is slow. The read then fetches other blocks too, and uses whichever arrive first.
     pub fn late(&mut self, fetch: u32) {
         let Body::Blocks { layout, .. } = self.span.clone().body else { return };
         if let (false, Some(pending)) = (self.over, self.pending.get(&fetch)) {
@@ -295,7 +296,8 @@ impl ReadSpan {
         self.why.insert(pending.block, words);
         let rank = &mut self.ranks[pending.block];
         *rank = (*rank).max(if is_corrupt { Rank::Corrupt } else { Rank::Failed });
-        // A block service rejects a whole fetch for one corrupt page, and does not say which cell has it (CL-2).
+        // A block service rejects a whole fetch because of one corrupt page, and does not report which cell
+        // contains it (CL-2).
         let state = if is_corrupt && pending.stripes.len() > 1 { Cell::Unasked } else { Cell::Bad };
         for stripe in pending.stripes {
             let at = self.at(layout, stripe, pending.block);
@@ -342,7 +344,8 @@ impl ReadSpan {
         self.advance(layout);
     }
 
-    /// Cells that are all padding are known to be zeros (CL-8): no need to fetch them.
+    /// Fills in the cells that consist only of padding. They are known to be zeros (CL-8), so they need not
+    /// be fetched.
     fn padding(&mut self, layout: Layout) {
         let cell_size = layout.cell_size();
         let first = (self.span.size as usize).div_ceil(cell_size);
@@ -361,7 +364,7 @@ impl ReadSpan {
         (stripe - self.stripes.start) * layout.blocks() + block
     }
 
-    /// The blocks of a stripe whose cells are wanted.
+    /// Returns the indexes of the blocks whose cells are wanted in `stripe`.
     fn columns(&self, layout: Layout, stripe: usize) -> Range<usize> {
         if let Target::Block(index) = self.target {
             return index..index + 1;
@@ -372,7 +375,8 @@ impl ReadSpan {
         from / layout.cell_size()..to.div_ceil(layout.cell_size())
     }
 
-    /// Asks for what is missing; ends the read when nothing is, or when it never will be there.
+    /// Requests the missing cells. Ends the read when no cells are missing, or when they can never be
+    /// obtained.
     fn advance(&mut self, layout: Layout) {
         let mut asks: Vec<(usize, usize)> = Vec::new();
         let mut complete = true;
@@ -410,7 +414,7 @@ impl ReadSpan {
         {
             return Plan::Complete;
         }
-        // On its way from a block that is not late, or here.
+        // Whether the cell has arrived, or is in flight from a block that is not late.
         let sure = |n: usize| match cells[n] {
             Cell::Have(_) => true,
             Cell::Asked => self.ranks[n] < Rank::Late,
@@ -422,7 +426,8 @@ impl ReadSpan {
             let blocks: Vec<usize> = columns.filter(|&n| !sure(n)).collect();
             return if blocks.is_empty() { Plan::Wait } else { Plan::Ask(blocks) };
         }
-        // Some cell must be rebuilt: any `data` cells will do, those at hand and the best others.
+        // A cell must be reconstructed. Any `data` cells will do, so use the available ones and the best of
+        // the rest.
         let coming = (0..layout.blocks()).filter(|&n| sure(n)).count();
         let mut others: Vec<usize> = (0..layout.blocks()).filter(|&n| askable(n)).collect();
         let turn = |n: usize| if layout.is_mirrored() { (n + self.turn) % layout.blocks() } else { n };
@@ -436,7 +441,8 @@ impl ReadSpan {
             return Plan::Lost;
         }
         others.truncate(needed);
-        // No way around slow ones: then the cells themselves, which are fewer.
+        // If slow services cannot be avoided, fetch the wanted cells directly, because that takes fewer
+        // cells.
         let worth = |n: usize| askable(n) && self.ranks[n] <= Rank::Slow;
         if !layout.is_mirrored()
             && others.iter().any(|&n| self.ranks[n] > Rank::Good)
@@ -447,7 +453,7 @@ impl ReadSpan {
         if others.is_empty() { Plan::Wait } else { Plan::Ask(others) }
     }
 
-    /// One fetch for neighbouring cells of a block.
+    /// Issues fetches for `asks`, combining adjacent cells of a block into one fetch.
     fn ask(&mut self, layout: Layout, mut asks: Vec<(usize, usize)>) {
         asks.sort_unstable();
         let span = self.span.clone();
@@ -484,7 +490,7 @@ impl ReadSpan {
 }
 
 enum Plan {
-    /// The cells wanted are here or can be computed.
+    /// The wanted cells have arrived or can be reconstructed.
     Complete,
     Wait,
     Ask(Vec<usize>),

@@ -1,7 +1,9 @@
-//! When a writer of many short files reserves places ahead, and which of them it uses (CL-21, ADR 0064).
+//! Decides when a writer of many small files reserves block places in advance, and which reservation it uses
+//! (CL-21, ADR 0064).
 //!
-//! Nothing is reserved for the first few files. Then the batches grow with the number of files written, so little is left over at the end.
-//! What this returns as unused must be abandoned. Times are those of a monotonic clock.
+//! No places are reserved for the first few files. After that, batches grow with the number of files written,
+//! so that little is left over at the end. The caller must abandon every reservation that is returned as
+//! unused. All times are from a monotonic clock.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -12,17 +14,17 @@ use eggs_proto::{BlockServiceId, InodeId, ServiceError, ShardError, ShardId, pb}
 use crate::layout::Storage;
 use crate::write::WriteBlock;
 
-/// Places are given back after a pause of this length, and the count of files begins again.
+/// Idle time after which reservations are returned and the file count restarts.
 pub const IDLE: Duration = Duration::from_secs(2);
-/// Files of one kind that are written before places are reserved.
+/// Number of files of one kind that are written before places are reserved.
 const FILES_BEFORE: usize = 8;
-/// Reservations in one request. At most one and a half times as many are in stock.
+/// Maximum number of reservations per request. At most one and a half times as many are in stock.
 const BATCH_MAX: usize = 32;
 const BATCH_MIN: usize = 4;
-/// Kinds that are counted at the same time.
+/// Maximum number of kinds that are tracked at the same time.
 const KINDS_MAX: usize = 256;
 
-/// The files that can use the same reservations, in any directory of the shard.
+/// A class of files that can use the same reservations, in any directory of the shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Kind {
     pub shard: ShardId,
@@ -35,7 +37,7 @@ pub struct Kind {
 }
 
 impl Kind {
-    /// `None`: no reserved place takes such a span.
+    /// Returns the kind for a span with this storage, or `None` if the span cannot use a reservation.
     pub fn of(shard: ShardId, storage: Storage) -> Option<Kind> {
         let Storage::Blocks { layout, storage_class } = storage else { return None };
         let fits = storage_class != CLASS_CLOUD && layout.block_size() <= RESERVED_BLOCK_BYTES_MAX;
@@ -51,12 +53,12 @@ impl Kind {
         })
     }
 
-    /// Whether its places may be on disks of any class.
+    /// Returns whether the places for this kind may be on disks of any storage class.
     pub fn mixes_classes(self) -> bool {
         self.fit == pb::Fit::AnyClass
     }
 
-    /// The operation that makes one reservation. The writer needs its rights in `directory`.
+    /// Returns the operation that makes one reservation. The writer's permissions are checked in `directory`.
     pub fn request(self, directory: InodeId) -> pb::write_op::Op {
         let Kind { storage_class, data, parity, fit, parity_min, is_small, .. } = self;
         let fitting = (fit != pb::Fit::Exact).then(|| pb::Fitting::new(fit, parity_min));
@@ -66,7 +68,7 @@ impl Kind {
     }
 }
 
-/// An eden file with places for the blocks of one span.
+/// An eden file (a file that is still being written) with reserved places for the blocks of one span.
 #[derive(Debug)]
 pub struct Reservation {
     pub file: InodeId,
@@ -75,7 +77,8 @@ pub struct Reservation {
 }
 
 impl Reservation {
-    /// What must be written. This ends the reservation, because a place that may have one block takes no other.
+    /// Returns the block writes for `span`. Consumes the reservation, because a place that may already hold a
+    /// block cannot accept another.
     pub fn into_writes(self, span: &pb::NewBlocks) -> Vec<WriteBlock> {
         let size = span.stripes * span.cell_size;
         let write = |(index, (place, block)): (usize, (&pb::PlacedBlock, &pb::NewBlock))| WriteBlock {
@@ -88,18 +91,20 @@ impl Reservation {
     }
 }
 
-/// Whether LinkEden was refused because of the reservation. Then the file must be written to other places.
+/// Returns whether `LinkEden` was rejected because of the reservation, in which case the file must be written
+/// to other places.
 pub fn is_outdated(error: &pb::Error) -> bool {
     use ShardError::{BadProof, Expired, NotWriter};
     matches!(ShardError::from_code(error.code), Some(Expired | NotWriter | BadProof))
 }
 
-/// What a writer does for one file.
+/// Instructions to a writer for one file.
 #[derive(Debug, Default)]
 pub struct Taken {
-    /// `None`: it asks the shard for places now.
+    /// The reservation to use. If it is `None`, the writer requests places from the shard now.
     pub reservation: Option<Reservation>,
-    /// If not 0, it sends [`Kind::request`] this often in one write, and calls [`Reservations::stock`] whatever the outcome is.
+    /// Number of new reservations to make. If it is not 0, the writer sends this many [`Kind::request`]
+    /// operations in one write, and then calls [`Reservations::stock`] regardless of the outcome.
     pub to_reserve: usize,
     pub unused: Vec<Reservation>,
 }
@@ -113,9 +118,9 @@ pub struct Reservations {
 
 #[derive(Debug, Default)]
 struct Pool {
-    /// The oldest first.
+    /// Unused reservations, oldest first.
     stock: VecDeque<Reservation>,
-    /// Files since the last pause or failure.
+    /// Number of files written since the last pause or failure.
     files: usize,
     used_at: Duration,
     is_reserving: bool,
@@ -139,12 +144,13 @@ impl Default for Reservations {
 }
 
 impl Reservations {
-    /// They begin after `files_before` files of a kind.
+    /// Creates an empty set that starts reserving after `files_before` files of a kind.
     pub fn after(files_before: usize) -> Reservations {
         Reservations { files_before, pools: BTreeMap::new() }
     }
 
-    /// A file of this kind is about to be written. `is_usable` says whether a disk should get a block now.
+    /// Picks a reservation for a file of `kind` that is about to be written. `is_usable` returns whether a
+    /// disk should currently get a block.
     pub fn take(&mut self, kind: Kind, now: Duration, is_usable: impl Fn(BlockServiceId) -> bool) -> Taken {
         let mut taken = Taken::default();
         if self.pools.len() >= KINDS_MAX && !self.pools.contains_key(&kind) {
@@ -165,7 +171,8 @@ impl Reservations {
         };
         match pool.stock.pop_front() {
             Some(next) if fits(&next) => taken.reservation = Some(next),
-            // The shard may not know what is wrong with that disk, and would choose it again.
+            // The shard may not know about the problem with that disk and would choose it again, so pause
+            // reserving.
             Some(next) => taken.unused.extend(pool.reset().into_iter().chain([next])),
             None => {}
         }
@@ -177,7 +184,8 @@ impl Reservations {
         taken
     }
 
-    /// Takes the shard's answers to [`Taken::to_reserve`]. Returns the last new reservation.
+    /// Stores the shard's replies to the requests for [`ReservationDecision::to_reserve`]. Returns the last
+    /// new reservation.
     pub fn stock(&mut self, kind: Kind, results: Vec<pb::WriteResult>) -> Option<InodeId> {
         let pool = self.pools.get_mut(&kind)?;
         pool.is_reserving = false;
@@ -195,17 +203,18 @@ impl Reservations {
         last
     }
 
-    /// Whether this reservation is still in stock.
+    /// Returns whether the reservation `file` is still in stock.
     pub fn has(&self, kind: Kind, file: InodeId) -> bool {
         self.pools.get(&kind).is_some_and(|pool| pool.stock.iter().any(|stocked| stocked.file == file))
     }
 
-    /// A reservation has not worked. Returns the others of its kind, which may have the same disks.
+    /// Records that a reservation failed. Removes and returns the other reservations of its kind, which may
+    /// use the same disks.
     pub fn failed(&mut self, kind: Kind) -> Vec<Reservation> {
         self.pools.get_mut(&kind).map(Pool::reset).unwrap_or_default()
     }
 
-    /// Returns the reservations of the kinds that were not written for [`IDLE`].
+    /// Removes and returns the reservations of all kinds that have not been written for [`IDLE`].
     pub fn idle(&mut self, now: Duration) -> Vec<Reservation> {
         let idle = self.pools.values_mut().filter(|pool| pool.is_idle(now));
         let unused = idle.flat_map(Pool::reset).collect();
@@ -213,7 +222,7 @@ impl Reservations {
         unused
     }
 
-    /// Returns all reservations.
+    /// Removes and returns all reservations.
     pub fn all(&mut self) -> Vec<Reservation> {
         self.pools.values_mut().flat_map(Pool::reset).collect()
     }
@@ -229,7 +238,7 @@ mod tests {
         Kind::of(ShardId(shard), rules.storage(size).unwrap())
     }
 
-    /// Reservations on the disks 1 to 3, with the ids from `first` on.
+    /// Returns `count` reservations on disks 1 to 3, with ids starting at `first`.
     fn granted(first: u64, count: usize) -> Vec<pb::WriteResult> {
         let place = |block_service| pb::PlacedBlock { block_service, ..Default::default() };
         let result = |file| {
@@ -239,7 +248,8 @@ mod tests {
         (first..).take(count).map(result).collect()
     }
 
-    /// Writes files with a shard that answers at once. Returns the reservations that were used, and the number of requests.
+    /// Simulates writing files with a shard that replies immediately. Returns the reservations that were
+    /// used, and the number of requests.
     fn write(reservations: &mut Reservations, files: u64, now: Duration) -> (Vec<InodeId>, usize) {
         let kind = kind(1, 5000).unwrap();
         let mut used = Vec::new();

@@ -1,11 +1,13 @@
-//! Where directories are and were, and how long the policies of these places keep their past.
+//! Tracks the current and former locations of directories, and how long the policies at those locations keep
+//! their history.
 //!
-//! A directory has a policy of its own on how long its past is kept, or inherits it, each word by itself. A directory
-//! that was moved or removed also inherits from its former places: what it held there is kept as if it had stayed, and
-//! the longest of several times counts. So `mv /data/x /tmp; rm -r /tmp/x` removes nothing early.
+//! A directory either has its own retention policy or inherits it, separately for each setting. A directory
+//! that was moved or removed also inherits from its former locations: what it contained there is kept as if
+//! it had stayed, and the longest of several retention times applies. So `mv /data/x /tmp; rm -r /tmp/x`
+//! removes nothing early.
 //!
-//! [`Places::missing`] names the directories that must be asked for. The caller asks until none is missing.
-//! [`Places::take_over`] names the former places that keep nothing any more.
+//! [`Places::missing`] returns the directories that must be fetched, and the caller repeats this until none
+//! is missing. [`Places::take_over`] returns the former locations that no longer keep anything.
 
 mod noncurrent;
 mod rule;
@@ -20,13 +22,14 @@ pub use self::noncurrent::Noncurrent;
 pub use self::rule::{Rule, Verdict, pin_ends};
 use crate::snapshot_paths::Ways;
 
-/// The most directories above one, in all places, that a decision looks at. A directory with more of them keeps
-/// everything.
+/// Maximum number of ancestors, over all current and former locations, that one decision visits. A directory
+/// with more ancestors keeps everything.
 const STEPS_MAX: usize = 4096;
-/// The most directories that are remembered (JA-5).
+/// Maximum number of cached directories (JA-5).
 const KNOWN_MAX: usize = 1 << 16;
 
-/// A word that says how long something stays. The nearest directory that has it counts.
+/// An inheritable policy setting that controls how long something is kept. The nearest directory that sets it
+/// applies.
 #[derive(Debug, Clone, Copy)]
 enum Inherited {
     Keep,
@@ -45,7 +48,7 @@ impl Inherited {
         }
     }
 
-    /// Its default, which keeps everything.
+    /// Returns the setting's default value, which keeps everything.
     fn unsaid(self) -> u64 {
         match self {
             Inherited::Keep | Inherited::Noncurrent | Inherited::Expire => ALL_TIME,
@@ -54,35 +57,39 @@ impl Inherited {
     }
 }
 
-/// A word of a policy, and until when it counts.
+/// The value of a policy setting, and the time until which it applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Said {
     pub value: u64,
-    /// When the directory left the place with this policy. `Time::MAX` if it is still there.
+    /// When the directory left the location that has this policy, or `Time::MAX` if it is still there.
     pub left: Time,
-    /// When the word stops counting, because the directory left long ago, or because people have changed the policy.
+    /// When the value stops applying, either because the directory left long ago or because the policy was
+    /// changed.
     pub ends: Time,
 }
 
-/// The known directories. `None` for one that was purged.
+/// Cache of the locations and policies of directories. A purged directory is cached as `None`.
 #[derive(Debug, Clone, Default)]
 pub struct Places {
     known: BTreeMap<InodeId, Option<DirectoryPlaces>>,
-    /// What anchors go by. While it is unknown, they keep everything.
+    /// The retention that anchors use. While it is unknown, anchors keep everything.
     pub longest: Option<Longest>,
-    /// Of the anchor that is judged next. Without them it keeps all versions, if the cluster has versioning anywhere.
+    /// The link locations of the anchor that is evaluated next. Without them, the anchor keeps all versions
+    /// if versioning is used anywhere in the cluster.
     pub link_places: Option<LinkPlaces>,
 }
 
-/// Where a file with hard links has or had names.
+/// The directories in which a file with hard links has or had names.
 #[derive(Debug, Clone)]
 pub struct LinkPlaces {
     pub anchor: InodeId,
-    /// Each with the death of the last name there, or `Time::MAX`.
+    /// Each directory, with the time at which the file's last name there was removed, or `Time::MAX` if it
+    /// still has one.
     pub directories: BTreeMap<InodeId, Time>,
 }
 
-/// The most that some policies keep. The names of a file with hard links may be anywhere, so its old versions follow all policies.
+/// The longest retention among a set of policies. The names of a file with hard links may be anywhere, so its
+/// old versions follow all policies.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Longest {
     keep: u64,
@@ -126,16 +133,16 @@ impl Longest {
     }
 }
 
-/// A directory on the way up, and until when the way counts.
+/// An ancestor directory, and the time until which it was an ancestor.
 type Ancestor = (InodeId, Time);
 
-/// Until when a directory that left a place at a time goes on to have what that place keeps.
+/// Returns until when a location with retention `keep` still applies to a directory that left it at `left`.
 fn kept_after(keep: u64, left: Time) -> Time {
     Time(left.0.saturating_add(keep))
 }
 
 impl Places {
-    /// Takes in the answer for directories that were asked for.
+    /// Caches the reply for the directories in `asked`.
     pub fn learn(&mut self, asked: &[InodeId], answer: Vec<DirectoryPlaces>) {
         if self.known.len() + asked.len() > KNOWN_MAX {
             self.known.clear();
@@ -146,12 +153,13 @@ impl Places {
         self.known.extend(answer.filter(|(directory, _)| asked.contains(directory)));
     }
 
-    /// Whether a directory was asked for.
+    /// Returns whether `directory` has been fetched.
     pub fn knows(&self, directory: InodeId) -> bool {
         self.known.contains_key(&directory)
     }
 
-    /// The directories that are not known yet: first this one, then those above it in all places.
+    /// Returns the directories that still need to be fetched: first `directory` itself, then its current and
+    /// former ancestors.
     pub fn missing(&self, directory: InodeId) -> Vec<InodeId> {
         let mut missing = BTreeSet::new();
         self.climb((directory, Time::MAX), &mut |step, place| {
@@ -162,13 +170,13 @@ impl Places {
         missing.into_iter().collect()
     }
 
-    /// Calls `look` for a directory and each one above it, with the time until which it was above. Returns false if
-    /// there are too many.
+    /// Calls `look` for a directory and each of its ancestors, with the time until which it was an ancestor.
+    /// Returns false if there are too many ancestors.
     fn climb(&self, from: Ancestor, look: &mut dyn FnMut(Ancestor, Option<&DirectoryPlaces>)) -> bool {
         let (mut waiting, mut seen) = (vec![from], BTreeMap::<InodeId, Time>::new());
         for _ in 0..STEPS_MAX {
             let Some((directory, until)) = waiting.pop() else { return true };
-            // Directories can have been in each other, at different times.
+            // Two directories can have contained each other at different times, so guard against cycles.
             if seen.get(&directory).is_some_and(|&known| known >= until) {
                 continue;
             }
@@ -180,14 +188,14 @@ impl Places {
         waiting.is_empty()
     }
 
-    /// The values of one word that count for a directory, its own or inherited. `counts` says until when a value counts
-    /// after the directory has left the place.
+    /// Returns the values of one setting that apply to a directory, whether its own or inherited. `counts`
+    /// returns until when a value applies after the directory has left the location.
     fn said(&self, directory: InodeId, word: Inherited, counts: &dyn Fn(u64, Time) -> Time) -> Vec<Said> {
         let all = self.said_from((directory, Time::MAX), word, counts);
         if all.is_empty() { vec![everything(word)] } else { all }
     }
 
-    /// The same for a directory that was in `from` until a time.
+    /// Like `said`, but for a directory that was in `from.0` until the time `from.1`.
     fn said_from(&self, from: Ancestor, word: Inherited, counts: &dyn Fn(u64, Time) -> Time) -> Vec<Said> {
         let mut all = Vec::new();
         let mut waiting = vec![(from.0, from.1, Time::MAX)];
@@ -201,14 +209,16 @@ impl Places {
             ways.push((left, ends));
             let place = match self.known.get(&inode) {
                 Some(Some(place)) => place,
-                // Of a former place that was purged nothing is kept.
+                // A former location that was purged keeps nothing.
                 Some(None) if left != Time::MAX => continue,
-                // There were too many former places to remember this one, so what was there stays.
+                // This location was forgotten because there were too many former locations, so keep
+                // everything that was there.
                 None if inode.is_null() => {
                     all.push(Said { value: word.unsaid(), left, ends });
                     continue;
                 }
-                // A directory is in one that is lost, or it has or had too many above it to ask for all of them.
+                // Keep everything: a directory's parent is lost, or it has or had too many ancestors to fetch
+                // them all.
                 _ => return vec![everything(word)],
             };
             let mut say = |value: u64, until: Time| {
@@ -236,9 +246,10 @@ impl Places {
         vec![everything(word)]
     }
 
-    /// The rule for the dead entries of a directory. Nothing may be [`missing`](Places::missing) for it.
+    /// Returns the rule for the dead entries of a directory. No directory may be [`missing`](Places::missing)
+    /// for it.
     pub fn rule(&self, directory: InodeId, pins: &[Pin], grace_ns: u64) -> Rule {
-        // An anchor says something itself only when its last link is gone.
+        // An anchor only has a policy of its own once its last link has been removed.
         let says =
             |place: &Option<DirectoryPlaces>| place.as_ref().is_some_and(|place| place.retention.is_some());
         if directory.is_anchor() && !self.known.get(&directory).is_some_and(says) {
@@ -257,9 +268,10 @@ impl Places {
                 grace_ns,
             };
         }
-        // What a former place has kept it keeps for as long as if the directory had stayed …
+        // A former location keeps entries for as long as if the directory had stayed there.
         let keep = self.said(directory, Inherited::Keep, &kept_after);
-        // … in as many versions. The directory's own `keep` holds for what it had there, too.
+        // A former location also keeps as many versions as if the directory had stayed. The directory's own
+        // `keep` applies to the entries that it had there, too.
         let kept_until = |said: &Said, left: Time| match said.left {
             Time::MAX => said.ends.min(kept_after(said.value, left)),
             _ => said.ends,
@@ -273,19 +285,21 @@ impl Places {
         });
         let holds = |pin: &&Pin| {
             let was_in = |place: InodeId| above.get(&place).is_some_and(|until| pin.instant < until.0);
-            // The directory of the snapshot may be one of the forgotten places.
+            // The snapshot's directory may be one of the forgotten locations.
             !is_whole || was_in(InodeId(pin.directory)) || was_in(InodeId::NULL)
         };
         let pins = pins.iter().filter(holds).cloned().collect();
         Rule { keep, versions, noncurrent: self.noncurrent((directory, Time::MAX)), pins, grace_ns }
     }
 
-    /// The present and former values of `expire`. Those of a former place have ended with the move.
+    /// Returns the current and former values of `expire`. A value from a former location stops applying at
+    /// the time of the move.
     pub fn expire_values(&self, directory: InodeId) -> Vec<Said> {
         self.said(directory, Inherited::Expire, &|_, left| left)
     }
 
-    /// Whether a directory or one above it remembers a former parent. If not, [`Places::take_over`] has nothing to do.
+    /// Returns whether a directory or one of its ancestors records a former parent. If not,
+    /// [`Places::take_over`] has nothing to do.
     pub fn has_former_parents(&self, directory: InodeId) -> bool {
         let mut found = false;
         self.climb((directory, Time::MAX), &mut |_, place| {
@@ -294,8 +308,8 @@ impl Places {
         found
     }
 
-    /// Takes out the former parents that keep nothing any more, of a directory and of those above it, and returns them.
-    /// The shards should forget them, too: they remember only a few.
+    /// Removes and returns the former parents of a directory and its ancestors that no longer keep anything.
+    /// The shards should forget them too, because they record only a few.
     pub fn take_over(
         &mut self,
         directory: InodeId,
@@ -310,10 +324,10 @@ impl Places {
             above.insert(inode);
         });
         for inode in above {
-            // A removed directory has no other policies than those of its last place.
+            // Skip removed directories, whose only policies are those of their last location.
             let place = self.known.get(&inode).and_then(Option::as_ref).filter(|place| place.owner != 0);
             let Some(place) = place.filter(|place| !place.was_in.is_empty()) else { continue };
-            // New snapshots may be of instants within the grace.
+            // New snapshots may still be taken of instants within the grace period.
             let long_ago = place.was_in.iter().filter(|was| was.until.saturating_add(grace_ns) <= now.0);
             let is_over =
                 |was: &&FormerParent| !ways.needs(inode, was) && !self.keeps_something(place, was, pins, now);
@@ -330,7 +344,8 @@ impl Places {
         over
     }
 
-    /// Whether something in a directory or below it is kept only because the directory was in a former parent.
+    /// Returns whether anything in or below a directory is kept only because the directory was in the former
+    /// parent `was`.
     fn keeps_something(&self, place: &DirectoryPlaces, was: &FormerParent, pins: &[Pin], now: Time) -> bool {
         let here = InodeId(place.directory);
         let there = (InodeId(was.directory), Time(was.until));
@@ -338,7 +353,8 @@ impl Places {
         if inherits(place, Inherited::Keep, now) && keep.iter().any(|said| said.ends > now) {
             return true;
         }
-        // Directories below may have a `keep` of their own, and as many versions as this place says for as long.
+        // Subdirectories may have their own `keep`, and for that time they keep as many versions as this
+        // location specifies.
         let versions = |from| self.said_from(from, Inherited::Versions, &|_, _| Time::MAX).into_iter();
         let there_is = versions(there).filter(|said| said.ends > now).map(|said| said.value).max();
         let here_is = versions((here, Time::MAX)).filter(|said| said.left.min(said.ends) == Time::MAX);
@@ -348,7 +364,7 @@ impl Places {
         if self.keeps_versions(here, was, now) {
             return true;
         }
-        // Snapshots of directories that are above now hold it all the same.
+        // Snapshots of the current ancestors keep the directory regardless of its former parent.
         let mut up = here;
         let mut above_now = BTreeSet::new();
         while above_now.insert(up)
@@ -371,8 +387,9 @@ impl Places {
         pins.iter().any(is_held)
     }
 
-    /// Whether `top` limits history, and a former parent shows that a directory came from outside it (GC-17). If that were forgotten, a
-    /// writer could end the history of a directory that has its own `keep`, by moving it there.
+    /// Returns whether `top` limits history and the former parent `was` shows that a directory came from
+    /// outside `top` (GC-17). If that were forgotten, a writer could expire the history of a directory that
+    /// has its own `keep` by moving it there.
     fn spares_from_limit(&self, was: &FormerParent, top: InodeId) -> bool {
         let place = |inode: InodeId| self.known.get(&inode).and_then(Option::as_ref);
         let former = InodeId(was.directory);
@@ -382,18 +399,19 @@ impl Places {
             && self.entered_at(former, top) >= Time(was.until)
     }
 
-    /// Whether a directory is or was below another one, or is that one.
+    /// Returns whether `directory` is `top`, or is or was below it.
     pub fn is_below(&self, directory: InodeId, top: InodeId) -> bool {
         let mut found = false;
         self.climb((directory, Time::MAX), &mut |(inode, _), _| found |= inode == top);
         found
     }
 
-    /// The last time at which a directory was not at or below `top`. Unset if it always was, and `Time::MAX` if it is not now. A place that
-    /// is unknown counts as outside, and so does `top` before a handover has brought its quota.
+    /// Returns the last time at which a directory was not at or below `top`. The result is unset if it always
+    /// was, and `Time::MAX` if it is outside now. An unknown location counts as outside, and so does `top`
+    /// itself before a handover brought its quota.
     pub fn entered_at(&self, directory: InodeId, top: InodeId) -> Time {
         if directory.is_anchor() {
-            // All its names must be there.
+            // All names of the file must be below `top`.
             let known = self
                 .link_places
                 .iter()
@@ -421,19 +439,20 @@ impl Places {
         Time::MAX
     }
 
-    /// The value of a word in the directory's own policy, for snapshots that the janitor makes.
+    /// Returns the value of a setting in the directory's own policy. Used for the snapshots that the janitor
+    /// creates.
     pub fn own(place: &DirectoryPlaces, word: Word) -> u64 {
         let kept = place.retention.as_ref().and_then(|retention| retention.kept);
         kept.and_then(|kept| word.of(&kept)).unwrap_or(0)
     }
 }
 
-/// What counts where nothing is known.
+/// Returns the value that applies when nothing is known, which keeps everything.
 fn everything(word: Inherited) -> Said {
     Said { value: word.unsaid(), left: Time::MAX, ends: Time::MAX }
 }
 
-/// Whether a directory takes a word from those above it.
+/// Returns whether a directory inherits a setting from its ancestors.
 fn inherits(place: &DirectoryPlaces, word: Inherited, now: Time) -> bool {
     let retention = place.retention.clone().unwrap_or_default();
     let before = retention.before.iter().filter(|former| former.until > now.0).map(|former| former.kept);
@@ -441,7 +460,7 @@ fn inherits(place: &DirectoryPlaces, word: Inherited, now: Time) -> bool {
     !place.has_policy_of_0_1_0() && own.any(|kept| kept.and_then(|kept| word.of(&kept)).is_none())
 }
 
-/// Where a directory is and was.
+/// Returns the current and former parents of a directory.
 fn above(place: &DirectoryPlaces, until: Time) -> impl Iterator<Item = Ancestor> {
     let now = Some((InodeId(place.owner), until)).filter(|(owner, _)| !owner.is_null());
     let before = place.was_in.iter().map(move |was| (InodeId(was.directory), until.min(Time(was.until))));

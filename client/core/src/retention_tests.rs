@@ -1,4 +1,4 @@
-//! Tests which places count for a directory, and what they keep.
+//! Tests which current and former locations apply to a directory, and what they keep.
 
 use eggs_proto::pb::{Entry, Retention};
 use eggs_proto::{InodeType, ShardId};
@@ -38,7 +38,7 @@ fn what_is_above_is_asked_for_step_by_step() {
     let was_in = vec![FormerParent { directory: inode(3).0, until: 9 }];
     places.learn(&[inode(1)], vec![DirectoryPlaces { was_in, ..place(inode(1), inode(2), None) }]);
     assert_eq!(places.missing(inode(1)), [inode(2), inode(3)]);
-    // One of them was purged.
+    // Directory 3 was purged, so the reply leaves it out.
     places.learn(&[inode(2), inode(3)], vec![place(inode(2), InodeId::ROOT, None)]);
     assert_eq!(places.missing(inode(1)), [InodeId::ROOT]);
 }
@@ -57,7 +57,7 @@ fn of_all_places_the_longest_time_counts() {
     let there = Said { value: HOUR, left: Time::MAX, ends: Time::MAX };
     let left = Said { value: 30 * HOUR, left: Time(5 * HOUR), ends: Time(35 * HOUR) };
     assert_eq!(rule.keep, [there, left]);
-    // No policy sets `versions`: all of them stay.
+    // No policy sets `versions`, so all versions are kept.
     assert!(rule.versions.iter().any(|said| said.value == Word::Versions.unsaid()));
 }
 
@@ -105,14 +105,14 @@ fn former_parents_that_keep_nothing_any_more_can_be_forgotten() {
         place(inode(2), inode(1), None),
         place(inode(3), InodeId::ROOT, keep(30 * HOUR)),
         place(inode(4), InodeId::ROOT, None),
-        // Its last place says how long it is kept.
+        // A removed directory, whose last location determines how long it is kept.
         DirectoryPlaces { was_in, ..place(inode(6), InodeId::NULL, None) },
     ]);
     places.learn(&[inode(5)], Vec::new());
     let over = |places: &Places, directory, pins: &[Pin], hours: u64| {
         places.clone().take_over(directory, pins, &Ways::new(pins), Time(hours * HOUR), HOUR)
     };
-    // One that was left within the grace may get a snapshot.
+    // A parent that was left within the grace period may still get a snapshot.
     assert_eq!(over(&places, inode(2), &[], 7), [(inode(1), vec![short])]);
     let pin = |directory: InodeId, instant| Pin { directory: directory.0, instant, ..Pin::default() };
     let held = pin(inode(4), 6 * HOUR - 1);
@@ -121,16 +121,16 @@ fn former_parents_that_keep_nothing_any_more_can_be_forgotten() {
     assert_eq!(over(&places, inode(2), &others, 9), [(inode(1), vec![short, purged])]);
     assert_eq!(over(&places, inode(1), &[], 35), [(inode(1), vec![long, short, purged])]);
     assert!(over(&places, inode(6), &[], 99).is_empty());
-    // The way to a snapshot of the directory itself leads through the parents that it has left since.
+    // The path to a snapshot of the directory itself leads through the parents that it has left since.
     assert_eq!(over(&places, inode(1), &[pin(inode(1), 6 * HOUR)], 35), [(inode(1), vec![long, short])]);
     assert!(places.has_former_parents(inode(2)) && !places.has_former_parents(inode(3)));
-    // They are named once.
+    // Each former parent is returned only once.
     assert_eq!(places.take_over(inode(2), &[], &Ways::default(), Time(9 * HOUR), HOUR).len(), 1);
     assert!(places.take_over(inode(2), &[], &Ways::default(), Time(9 * HOUR), HOUR).is_empty());
     assert_eq!(places.rule(inode(2), &[], HOUR).keep.len(), 2);
 }
 
-/// Directories below may say themselves for how long.
+/// The former parent's `versions` still matters, because subdirectories may have their own `keep`.
 #[test]
 fn a_former_parent_with_more_versions_is_not_forgotten() {
     let versions = |versions| {

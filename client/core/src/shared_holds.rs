@@ -1,15 +1,21 @@
-//! The reader's side of shared holds: a cache of the shards that is never out of date (ADR 0063).
+//! The reader's side of shared holds (read delegations): a cache of shard metadata that is never stale (ADR
+//! 0063).
 //!
-//! [`SharedHolds`] speaks the messages of the shards, and lies below the exclusive [holds](crate::holds). The shell calls it:
+//! [`SharedHoldCache`] works on the shards' protocol messages, and sits below the exclusive
+//! [holds](crate::holds). The I/O layer calls it as follows:
 //!
-//! - for a read: [`SharedHolds::answer`]. If that has no answer, [`SharedHolds::ask`], then the request, then [`SharedHolds::learn`].
-//! - for a write: [`SharedHolds::begin_write`], then the request, then [`SharedHolds::end_write`].
-//! - for the requests of its own: [`SharedHolds::jobs`] and [`SharedHolds::done`].
+//! - For a read: [`SharedHoldCache::answer`]. If that returns no reply, call [`SharedHoldCache::ask`], send
+//!   the request, and call [`SharedHoldCache::learn`].
+//! - For a write: call [`SharedHoldCache::begin_write`], send the request, and call
+//!   [`SharedHoldCache::end_write`].
+//! - For its own background requests: [`SharedHoldCache::jobs`] and [`SharedHoldCache::done`].
 //!
-//! Transactions of the coordinator need no call, because their steps recall the holds of this client like those of any other.
+//! Coordinator transactions need no call, because their steps recall this client's holds like those of any
+//! other client.
 //!
-//! Each shard has one lease (`reader`), and what is known under it (`known`). `answer` makes replies of that, `learn` fills it,
-//! and `changes` keeps a reply out that a write or a recall has overtaken. Times are those of a clock that goes on while the host sleeps.
+//! Each shard has one lease (`reader`) and the metadata cached under it (`known`). `answer` builds replies
+//! from that cache, `learn` fills it, and `changes` keeps out replies that a write or a recall has overtaken.
+//! Times come from a clock that keeps running while the host is suspended.
 
 mod answer;
 mod changes;
@@ -33,30 +39,32 @@ use self::changes::Sequence;
 use self::reader::Reader;
 use self::writes::Touch;
 
-/// A lease is taken after this many reads of a shard within [`BURST`]. It costs as much as some ten of them.
+/// Number of reads of a shard within [`BURST`] after which a lease is taken. A lease costs about as much as
+/// ten reads.
 pub const READS_BEFORE: u32 = 32;
 const BURST: Duration = Duration::from_secs(5);
-/// A lease ends after this time with fewer than [`READS_BEFORE`] reads.
+/// A lease is ended after a period of this length with fewer than [`READS_BEFORE`] reads.
 pub const IDLE: Duration = Duration::from_secs(60);
-/// Shards with a lease at a time. Each costs a request every 1.5 s.
+/// Maximum number of shards with a lease at the same time. Each lease costs a request every 1.5 s.
 const READERS_MAX: usize = 64;
-/// The memory of all that is known: some 400,000 names with their attributes.
+/// Memory limit of the whole cache, enough for about 400,000 names with their attributes.
 const BYTES_MAX: usize = 128 << 20;
-/// The directories of one shard. The rest of the leader's limit is for those that it has not yet heard to be unwanted.
+/// Maximum number of held directories per shard. The rest of the leader's limit is left for directories whose
+/// release has not reached the leader yet.
 const DIRECTORIES_MAX: usize = READER_HOLDS_MAX / 4 * 3;
 
 /// The shared holds of one client.
 #[derive(Debug)]
 pub struct SharedHolds {
-    /// The name of the client, for people.
+    /// Human-readable name of the client.
     name: String,
     last_token: u64,
     readers: BTreeMap<ShardId, Reader>,
-    /// Of shards without a lease.
+    /// Recent read activity on the shards that have no lease.
     demands: BTreeMap<ShardId, Demand>,
-    /// Leases that are no longer used, and must be given back.
+    /// Leases that are no longer used and must be released.
     given_up: Vec<(ShardId, pb::Reader)>,
-    /// Jobs under way that take or end a lease.
+    /// Number of running jobs that take, renew or end a lease.
     lease_jobs: usize,
     reads_before: u32,
     bytes_max: usize,
@@ -68,37 +76,40 @@ pub struct SharedHolds {
 struct Demand {
     reads: u32,
     since: Duration,
-    /// The shard has refused a lease.
+    /// No lease is requested before this time, because the shard has rejected one.
     paused_until: Duration,
 }
 
-/// A read on its way.
+/// A read that is in flight.
 #[derive(Debug, Clone)]
 pub struct Asked {
-    /// For `ShardRequest.share`. A client with exclusive holds adds their token.
+    /// The value for `ShardRequest.share`. A client with exclusive holds adds their token to it.
     pub share: Option<pb::Share>,
     shard: ShardId,
     token: u64,
     sequence: Sequence,
 }
 
-/// A write of this client on its way. It must be given to [`SharedHolds::end_write`], however it ends.
+/// A write by this client that is in flight. It must be passed to [`SharedHoldCache::end_write`], whatever
+/// its outcome.
 #[derive(Debug)]
 #[must_use]
 pub struct Writing {
     shard: ShardId,
     token: u64,
     began: Sequence,
-    /// Those of each operation.
+    /// For each operation of the write, the things that it may change.
     touches: Vec<Vec<Touch>>,
 }
 
-/// A request of the shared holds themselves. It goes past all holds and queues of this client, so that it waits for no write.
+/// A background request of the shared holds. It bypasses all holds and queues of this client, so that it
+/// never waits for a write.
 #[derive(Debug, Clone)]
 pub struct Job {
     pub shard: ShardId,
     pub op: Op,
-    /// The request gives up holds. Files that were opened from them have no spans yet, so report the open files of the shard first (GC-12).
+    /// Whether the request releases holds. Files that were opened from those holds have no spans yet, so the
+    /// caller must report the shard's open files first (GC-12).
     pub gives_up_holds: bool,
     purpose: Purpose,
 }
@@ -112,7 +123,7 @@ enum Purpose {
 }
 
 impl Job {
-    /// For `ShardRequest.share`.
+    /// Returns the value for `ShardRequest.share`.
     pub fn share(&self) -> Option<pb::Share> {
         match &self.purpose {
             Purpose::Read(asked) => asked.share.clone(),
@@ -126,7 +137,7 @@ impl Job {
     }
 }
 
-/// Whether shared holds can answer such a read.
+/// Returns whether `op` is a kind of read that shared holds can serve.
 pub fn covers(op: &Op) -> bool {
     match op {
         Op::Walk(walk) => walk.at == 0,
@@ -137,7 +148,7 @@ pub fn covers(op: &Op) -> bool {
 }
 
 impl SharedHolds {
-    /// `token`: a secret random number.
+    /// Creates an empty cache. `token` must be a secret random number.
     pub fn new(name: String, token: u64) -> SharedHolds {
         SharedHolds {
             name,
@@ -153,19 +164,21 @@ impl SharedHolds {
         }
     }
 
-    /// Passes the limit of the cached bytes through `scale`, for hosts with little memory.
+    /// Adjusts the cache's memory limit with `scale`, for hosts with little memory.
     #[must_use]
     pub fn with_memory_scale(self, scale: fn(usize) -> usize) -> SharedHolds {
         SharedHolds { bytes_max: scale(self.bytes_max), ..self }
     }
 
-    /// Takes a lease after another number of reads, and evicts at another size. For tests.
+    /// Overrides the number of reads before a lease is taken, and the size at which eviction starts. For
+    /// tests.
     #[must_use]
     pub fn with_limits(self, reads_before: u32, bytes_max: usize) -> SharedHolds {
         SharedHolds { reads_before, bytes_max, ..self }
     }
 
-    /// Answers a read as the shard would now (CL-50). A walk may end early, as it does at another shard, and it brings no spans.
+    /// Serves a read from the cache, as the shard would now (CL-50). A walk may end early, as it does at a
+    /// shard boundary, and it returns no spans.
     pub fn answer(&mut self, shard: ShardId, op: &Op, now: Duration) -> Option<Reply> {
         if !covers(op) {
             return None;
@@ -179,13 +192,14 @@ impl SharedHolds {
         answer
     }
 
-    /// Whether reads of this directory are kept now.
+    /// Returns whether reads of `directory` are currently cached.
     pub fn holds(&self, directory: InodeId, now: Duration) -> bool {
         let reader = self.readers.get(&directory.shard());
         reader.is_some_and(|it| it.is_trusted(now) && it.known.directories.contains_key(&directory))
     }
 
-    /// Makes the next read of these attributes ask the shard, for those fields that no hold covers.
+    /// Invalidates the attributes of `inode`, so that the next read gets the fields that no hold covers from
+    /// the shard.
     pub fn forget_attributes(&mut self, inode: InodeId) {
         if let Some(reader) = self.readers.get_mut(&inode.shard()) {
             reader.known.forget_attributes(inode);
@@ -209,12 +223,12 @@ impl SharedHolds {
         self.has_new_jobs = true;
     }
 
-    /// Call this just before a read is sent. `None`: nothing of its reply can be kept.
+    /// Registers a read just before it is sent. Returns `None` if its reply cannot be cached.
     pub fn ask(&mut self, shard: ShardId, op: &Op) -> Option<Asked> {
         self.readers.get_mut(&shard).filter(|_| covers(op))?.ask(op)
     }
 
-    /// Takes in the reply to a read, with the `ShardReply.shared` that came with it.
+    /// Caches the reply to a read. `shared` is the `ShardReply.shared` that came with it.
     pub fn learn(
         &mut self,
         asked: &Asked,
@@ -240,12 +254,13 @@ impl SharedHolds {
         self.readers.get_mut(&shard).filter(|reader| reader.token == token)
     }
 
-    /// About the memory of all that is known.
+    /// Returns the approximate memory use of the cache.
     pub fn bytes(&self) -> usize {
         self.readers.values().map(|reader| reader.known.bytes()).sum()
     }
 
-    /// Drops the directories that were used least recently: an eighth of those of one shard, or of the memory.
+    /// Evicts the least recently used directories: an eighth of the directories of `of_shard` if it is given,
+    /// or else an eighth of the memory.
     fn evict(&mut self, of_shard: Option<ShardId>) {
         let readers = self.readers.iter().filter(|(shard, _)| of_shard.is_none_or(|meant| meant == **shard));
         let directories = readers.flat_map(|(_, reader)| &reader.known.directories);
@@ -266,8 +281,9 @@ impl SharedHolds {
         }
     }
 
-    /// Call this just before a write is sent. If it is known what the write may change, that is forgotten, and the write names the
-    /// lease, so that it recalls nothing of it. Any other write recalls the holds of this client like those of others.
+    /// Registers a write just before it is sent. If it is known what the write may change, that is
+    /// invalidated, and the lease is added to the write so that it recalls none of the lease's holds. Any
+    /// other write recalls this client's holds like those of other clients.
     pub fn begin_write(&mut self, shard: ShardId, write: &mut pb::Write) -> Option<Writing> {
         let reader = self.readers.get_mut(&shard)?;
         let lease = reader.lease()?;
@@ -281,12 +297,13 @@ impl SharedHolds {
         Some(Writing { shard, token: reader.token, began, touches })
     }
 
-    /// `results`: one for each operation, or `None` without an answer. A write that may still happen would recall nothing, so its
-    /// lease is given up (CL-51).
+    /// Completes a write. `results` has one result per operation, or is `None` if there was no reply. A write
+    /// that may still be applied would recall nothing, so in that case the lease is released (CL-51).
     pub fn end_write(&mut self, writing: Writing, results: Option<&[pb::WriteResult]>) {
         let Writing { shard, token, began, touches } = writing;
         let Some(reader) = self.reader(shard, token) else { return };
-        // A refusal without a time is not in the log, and says nothing of an earlier try.
+        // A rejection without a time is not in the log, and does not show whether an earlier attempt was
+        // applied.
         let is_logged =
             |all: &&[pb::WriteResult]| all.len() == touches.len() && all.iter().all(|it| it.time != 0);
         match results.filter(is_logged) {
@@ -301,7 +318,7 @@ impl SharedHolds {
         self.has_new_jobs = true;
     }
 
-    /// Gives all leases back, and takes no others.
+    /// Releases all leases, and takes no new ones.
     pub fn end(&mut self) {
         self.has_ended = true;
         while let Some(shard) = self.readers.keys().next().copied() {
@@ -309,17 +326,19 @@ impl SharedHolds {
         }
     }
 
-    /// Whether no lease is left.
+    /// Returns whether no lease is left.
     pub fn is_idle(&self) -> bool {
         self.readers.is_empty() && self.given_up.is_empty() && self.lease_jobs == 0
     }
 
-    /// Whether a read, a write or [`SharedHolds::end`] has made a job due since the last [`SharedHolds::jobs`].
+    /// Returns whether a read, a write or [`SharedHoldCache::end`] has made a job due since the last call to
+    /// [`SharedHoldCache::jobs`].
     pub fn has_new_jobs(&self) -> bool {
         self.has_new_jobs
     }
 
-    /// The jobs to begin now. Call this if [`SharedHolds::has_new_jobs`], after [`SharedHolds::done`], and at [`SharedHolds::due_at`].
+    /// Returns the jobs to start now. Call this if [`SharedHoldCache::has_new_jobs`] is true, after
+    /// [`SharedHoldCache::done`], and at [`SharedHoldCache::due_at`].
     pub fn jobs(&mut self, now: Duration) -> Vec<Job> {
         let mut unused = Vec::new();
         for (&shard, reader) in &mut self.readers {
@@ -346,7 +365,8 @@ impl SharedHolds {
         self.readers.values().filter_map(Reader::due_at).min()
     }
 
-    /// A job has ended. `reply` is `None` without an answer, and a `Reply::Error` if the request was refused.
+    /// Reports that a job has completed. `reply` is `None` if there was no reply, and a `Reply::Error` if the
+    /// request was rejected.
     pub fn done(&mut self, job: &Job, reply: Option<&Reply>, shared: Option<&pb::Shared>, now: Duration) {
         if matches!(job.op, Op::Write(_)) {
             self.lease_jobs = self.lease_jobs.saturating_sub(1);
@@ -367,7 +387,7 @@ impl SharedHolds {
                     self.learn(asked, &job.op, reply, shared, now);
                 }
             }
-            // If it has failed, the lease expires.
+            // If ending the lease failed, it simply expires.
             Purpose::End => {}
         }
     }

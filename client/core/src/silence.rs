@@ -1,37 +1,42 @@
-//! Finds out whether blocks wait because their host is silent, or only because a disk is busy or the network slow (CL-20).
+//! Determines whether block writes are waiting because their host is unresponsive, or only because a disk is
+//! busy or the network is slow (CL-20).
 //!
-//! How long a write takes does not tell these apart. So a host whose blocks wait is sent a *probe*, a request that needs no disk and
-//! travels apart from the blocks. The host is *silent* when another one has answered a probe that was sent [`SILENT_AFTER`] later than
-//! its own. A slow network and a client that stands still delay all probes, so they make no host silent.
+//! The duration of a write does not distinguish these cases. A host with waiting blocks is therefore sent a
+//! *probe*, a request that needs no disk access and is sent separately from the blocks. The host counts as
+//! *silent* (unresponsive) once another host has answered a probe that was sent [`SILENT_AFTER`] later than
+//! its own. A slow network or a stalled client delays all probes, so neither makes a host silent.
 //!
-//! A silent host stays so until it answers a probe. Memory: a few words for each host.
+//! A host stays silent until it answers a probe. Memory use is a few words per host.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// A driver looks at the blocks that wait this often. Blocks that are written sooner cause no probe.
+/// Interval at which the driver checks the waiting blocks. Blocks that are written faster than this cause no
+/// probe.
 pub const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// With the look that follows, a host has as long as the others give a leader before they elect a new one.
+/// How much later another host's probe must have been sent for a host to count as silent. Together with the
+/// next check, this gives a host as much time as followers give a leader before they elect a new one.
 const SILENT_AFTER: Duration = Duration::from_millis(600);
-/// Between the probes of a host that is silent, or has failed more than [`QUICK_RETRIES`] of them.
+/// Interval between probes of a host that is silent or has failed more than [`QUICK_RETRIES`] probes.
 const LONG_PAUSE: Duration = Duration::from_secs(1);
 const QUICK_RETRIES: u32 = 5;
-/// A request names at most this many silent disks for each of its spans, so that a batch fits into a message.
+/// Maximum number of silent disks that a request lists per span, so that a batch fits into one message.
 const AVOIDED_MAX: usize = 512;
 
 #[derive(Debug, Clone, Copy)]
 struct Probe {
-    /// When the first try was sent.
+    /// When the first attempt was sent.
     since: Duration,
     failures: u32,
     is_silent: bool,
 }
 
-/// What a client knows about which hosts answer. Times are counted from any one instant that the driver chooses.
+/// A client's view of which hosts are responsive. Times are measured from an arbitrary instant that the
+/// driver chooses.
 #[derive(Debug, Clone)]
 pub struct Silences<H> {
     unanswered: BTreeMap<H, Probe>,
-    /// When hosts have answered, if that was since the last look.
+    /// The time of each host's last reply, if it arrived since the last check.
     answered: BTreeMap<H, Duration>,
 }
 
@@ -42,8 +47,9 @@ impl<H> Default for Silences<H> {
 }
 
 impl<H: Ord + Clone> Silences<H> {
-    /// Blocks have waited for the hosts `awaited` for another [`LOOK_EVERY`]. Returns the hosts to probe, which may include one other of
-    /// `all`, for comparison. The driver probes each of them again and again until it answers.
+    /// Records that blocks have waited for the hosts in `awaited` for another [`LOOK_EVERY`]. Returns the
+    /// hosts to probe, which may include one other host from `all` for comparison. The driver keeps probing
+    /// each of them until it replies.
     pub fn look(&mut self, awaited: &[H], mut all: impl Iterator<Item = H>, now: Duration) -> Vec<H> {
         self.answered.retain(|_, at| now < *at + LOOK_EVERY);
         let mut probes = awaited.iter().filter_map(|host| self.unanswered.get(host));
@@ -59,7 +65,7 @@ impl<H: Ord + Clone> Silences<H> {
         hosts
     }
 
-    /// The host has answered a probe, with whatever.
+    /// Records that `host` has replied to a probe, whatever the reply was.
     pub fn answered(&mut self, host: &H, now: Duration) {
         let Some(answered) = self.unanswered.remove(host) else { return };
         self.answered.insert(host.clone(), now);
@@ -67,20 +73,21 @@ impl<H: Ord + Clone> Silences<H> {
             if answered.failures == 0 {
                 other.is_silent |= other.since + SILENT_AFTER <= answered.since;
             } else if !answered.is_silent {
-                // The client's own network may have been down, so the others get their time again, after their pause.
+                // The client's own network may have been down, so restart the timers of the other hosts from
+                // the end of their retry pause.
                 other.since = now + LONG_PAUSE;
             }
         }
     }
 
-    /// A probe was not answered. Returns the pause before the next one.
+    /// Records that a probe was not answered. Returns the delay before the next probe.
     pub fn failed(&mut self, host: &H) -> Duration {
         let Some(probe) = self.unanswered.get_mut(host) else { return LONG_PAUSE };
         probe.failures = probe.failures.saturating_add(1);
         if probe.is_silent || probe.failures > QUICK_RETRIES { LONG_PAUSE } else { LOOK_EVERY }
     }
 
-    /// The host has left the cluster, and is not probed any more.
+    /// Stops probing a host that has left the cluster.
     pub fn forget(&mut self, host: &H) {
         self.unanswered.remove(host);
     }
@@ -89,7 +96,8 @@ impl<H: Ord + Clone> Silences<H> {
         self.unanswered.get(host).is_some_and(|probe| probe.is_silent)
     }
 
-    /// Those of `disks` that are on silent hosts; none if fewer than `needed` others would be left.
+    /// Returns the `disks` that are on silent hosts, or an empty list if fewer than `needed` other disks
+    /// would remain.
     pub fn avoided(&self, disks: impl Iterator<Item = (u64, H)>, needed: usize) -> Vec<u64> {
         if !self.unanswered.values().any(|probe| probe.is_silent) {
             return Vec::new();
@@ -107,13 +115,14 @@ mod tests {
     const HOSTS: [u8; 3] = [0, 1, 2];
     const PROBE_TIMEOUT_MS: u64 = 2000;
 
-    /// Blocks wait for host 0 for ten seconds. `answer` says how many milliseconds a probe takes that is sent to a host at some
-    /// millisecond; `None`: it `fails_after` that many. Returns at which looks the host was silent, and the number of probes.
+    /// Simulates blocks that wait for host 0 for ten seconds. `answer` returns how many milliseconds a probe
+    /// takes, given its host and send time, or `None` if it fails after `fails_after` milliseconds. Returns
+    /// the times of the checks at which the host was silent, and the number of probes.
     fn watch(fails_after: u64, answer: impl Fn(u8, u64) -> Option<u64>) -> (Vec<u64>, usize) {
         let mut silences = Silences::default();
         let mut silent = Vec::new();
         let mut count = 0;
-        // For each host: when its probe was or will be sent.
+        // For each host, the time at which its probe was or will be sent.
         let mut probes: BTreeMap<u8, u64> = BTreeMap::new();
         for ms in 1..=10_000 {
             let now = Duration::from_millis(ms);
@@ -128,7 +137,7 @@ mod tests {
                 !is_answered
             });
             if ms % LOOK_EVERY.as_millis() as u64 == 0 {
-                // Many writers look, and share the probes.
+                // Many writers check concurrently, and share the probes.
                 for _ in 0..10 {
                     probes.extend(
                         silences.look(&[0], HOSTS.into_iter(), now).into_iter().map(|host| (host, ms)),
@@ -159,7 +168,7 @@ mod tests {
             let (silent, probes) = watch(PROBE_TIMEOUT_MS, |_, _| Some(took));
             assert!(silent.is_empty() && probes <= 50, "{took} ms: {silent:?}, {probes} probes");
         }
-        // The client's network is down for a while, and the first probe after that goes to any host.
+        // The client's network is down for a while, and the first probe afterwards may go to any host.
         for back in (1500..8000).step_by(100) {
             let (silent, _) = watch(10, |_, sent| (sent >= back).then_some(1));
             assert!(silent.is_empty(), "back at {back}: {silent:?}");

@@ -1,39 +1,41 @@
-//! Whom to ask for what a shard can do alone, and the coordinator too (CL-16).
+//! Decides where to send an operation that either a single shard or the coordinator can perform (CL-16).
 //!
-//! Neither knows the calls of the other. So the coordinator is asked only when it is certain that the shard has not done it and will
-//! not: when the shard's log has refused it.
+//! Neither knows about the other's calls. The coordinator is therefore only used once it is certain that the
+//! shard has not performed the operation and never will, which is when the shard's log has rejected it.
 
 use std::time::Duration;
 
 use eggs_proto::pb::write_result;
 use eggs_proto::{ServiceError, ShardError, pb};
 
-/// How long a call waits for the coordinator's locks. Then the coordinator is asked, whose queue is fair.
+/// How long a call waits for the coordinator's locks before it falls back to the coordinator, whose queue is
+/// fair.
 const LOCKED_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// What follows an attempt to have a shard run an operation.
+/// The next step after an attempt to run an operation on a shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Next {
-    /// The caller gets the shard's answer, or the error of the call.
+    /// Return the shard's reply, or the error of the call, to the caller.
     Return,
-    /// After a pause the shard is asked once more.
+    /// Retry on the shard after a pause.
     Repeat,
-    /// The coordinator is asked.
+    /// Send the operation to the coordinator.
     Coordinator,
 }
 
-/// Decides what follows an attempt. `asked` is the shard's answer, or the error of the call. `waited` is the time since the first attempt.
+/// Decides the next step after an attempt. `asked` is the shard's reply, or the error of the call. `waited`
+/// is the time since the first attempt.
 pub fn next<E>(asked: &Result<pb::WriteResult, E>, waited: Duration) -> Next {
     match asked.as_ref().ok().and_then(refusal) {
         Some(ShardError::Locked) if waited < LOCKED_TIMEOUT => Next::Repeat,
-        // A group refuses with `UnsupportedVersion` until it has heard that all hosts are upgraded.
+        // A group rejects with `UnsupportedVersion` until it has learned that all hosts are upgraded.
         Some(ShardError::Locked | ShardError::UnsupportedVersion) => Next::Coordinator,
         _ => Next::Return,
     }
 }
 
-/// Why the shard's log has refused the operation. `None`: it has happened, or it may still happen. A refusal of the whole request has
-/// no time, and says nothing of an earlier try.
+/// Returns why the shard's log rejected the operation, or `None` if it was applied or may still be. A
+/// rejection of the whole request has no time, and does not show whether an earlier attempt was applied.
 pub fn refusal(result: &pb::WriteResult) -> Option<ShardError> {
     match &result.result {
         Some(write_result::Result::Error(error)) if result.time != 0 => ShardError::from_code(error.code),
@@ -64,12 +66,12 @@ mod tests {
         );
     }
 
-    /// What was asked before may still happen.
+    /// An unanswered request may still be applied.
     #[test]
     fn the_coordinator_is_not_asked_after_silence() {
         for waited in [Duration::ZERO, TOO_LONG] {
             assert_eq!(next(&Err(()), waited), Next::Return);
-            // The repeated request was refused whole.
+            // The retried request was rejected as a whole.
             for error in [ShardError::NoSpace, ShardError::Locked, ShardError::UnsupportedVersion] {
                 assert_eq!(next(&refused(error, 0), waited), Next::Return);
             }

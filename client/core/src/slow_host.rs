@@ -1,6 +1,7 @@
-//! Which host a client's new blocks avoid, and whether a span can do without it (CL-22). Only one host is avoided at a time.
+//! Tracks the slow host that a client's new blocks avoid, and decides whether a span can do without it
+//! (CL-22). Only one host is avoided at a time.
 //!
-//! Times are counted from any one instant that the driver chooses.
+//! Times are measured from an arbitrary instant that the driver chooses.
 
 use std::time::Duration;
 
@@ -8,48 +9,54 @@ use eggs_proto::BlockServiceId;
 
 use crate::layout::Layout;
 
-/// Shorter blocks disappear into buffers, so their progress shows nothing.
+/// Minimum size of a block whose progress shows the speed of its host. Smaller blocks fit into buffers.
 const LONG_BLOCK_BYTES: u32 = 512 << 10;
-/// New spans avoid a host that was far behind for this long. Then one of them finds out again.
+/// How long new spans avoid a host that was far behind. After that, a span tests the host again.
 pub const SLOW_FOR: Duration = Duration::from_secs(15);
-/// With short blocks it takes much longer to find out again.
+/// Replaces `SLOW_FOR` for small blocks, with which detecting a slow host again takes much longer.
 pub const SLOW_FOR_SHORT_BLOCKS: Duration = Duration::from_secs(90);
-/// A small cluster can do without a host only in a narrower layout, which janitors must code again. A short stall is not worth that, …
+/// Minimum delay that justifies a narrower layout. A small cluster can only avoid a host with a narrower
+/// layout, which janitors must re-encode later, and a short stall is not worth that.
 const NARROWS_AFTER: Duration = Duration::from_secs(2);
-/// … unless the host was avoided within this time.
+/// How long a host stays suspect after it was avoided. A suspect host justifies a narrower layout without
+/// waiting for `NARROWS_AFTER`.
 const SUSPECT_FOR: Duration = Duration::from_secs(60);
-/// With fewer hosts, a span that leaves one out would not survive the loss of another.
+/// Minimum number of hosts for leaving one out. With fewer hosts, the span would not survive the loss of
+/// another.
 const HOSTS_MIN: usize = 3;
 
-/// Whether the progress of its blocks shows how fast their hosts are.
+/// Returns whether the blocks of `layout` are large enough for their progress to show how fast their hosts
+/// are.
 pub fn is_long(layout: Layout) -> bool {
     layout.block_size() >= LONG_BLOCK_BYTES
 }
 
-/// The daemons with disks that take blocks.
+/// Summary of the daemons with disks that accept blocks.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Writable {
     pub hosts: usize,
     pub drives: usize,
-    /// Whether none of them is nearly full.
+    /// Whether none of these daemons is nearly full.
     pub has_ample_room: bool,
 }
 
 impl Writable {
-    /// Whether a span can do without a usual host in the layout that it has, and still survive the loss of another one.
+    /// Returns whether a span can leave out a typical host while keeping its layout, and still survive the
+    /// loss of another host.
     pub fn can_spare_host(self, layout: Layout) -> bool {
         let other_hosts = self.hosts.saturating_sub(1);
         let other_drives = self.drives * other_hosts / self.hosts.max(1);
         layout.fitting().is_some() && other_drives.min(other_hosts * layout.parity()) >= layout.blocks()
     }
 
-    /// Whether a span may get a narrower layout to do without a host. That takes more room until a janitor widens it.
+    /// Returns whether a span may use a narrower layout to avoid a host. A narrower layout takes more space
+    /// until a janitor widens it.
     pub fn may_narrow(self, layout: Layout) -> bool {
         layout.fitting().is_some() && self.hosts >= HOSTS_MIN && self.has_ample_room
     }
 }
 
-/// The last host that was far behind.
+/// The host that was most recently far behind.
 #[derive(Debug, Default)]
 pub struct SlowHost {
     disks: Vec<u64>,
@@ -61,7 +68,7 @@ impl SlowHost {
         SlowHost { disks, until }
     }
 
-    /// Its disks, also for a while after they were avoided.
+    /// Returns the host's disks while it is avoided and for `SUSPECT_FOR` afterwards.
     pub fn suspect_disks(&self, now: Duration) -> &[u64] {
         if now < self.until + SUSPECT_FOR { &self.disks } else { &[] }
     }
@@ -70,7 +77,7 @@ impl SlowHost {
         if now < self.until { &self.disks } else { &[] }
     }
 
-    /// Whether a block that is far behind after `took` justifies a narrower layout.
+    /// Returns whether a block that is far behind after `took` justifies a narrower layout.
     pub fn is_worth_narrowing(&self, disk: BlockServiceId, took: Duration, now: Duration) -> bool {
         self.suspect_disks(now).contains(&disk.0) || took >= NARROWS_AFTER
     }

@@ -1,12 +1,14 @@
-//! The ways from the root to the directories of snapshots (GC-9).
+//! Finds the paths from the root to the directories of snapshots (GC-9).
 //!
-//! A snapshot is read through the path that its directory had at its instant. So it keeps the names on that path, although they are in
-//! directories that it does not have.
+//! A snapshot is read through the path that its directory had at the snapshot's instant. It therefore keeps
+//! the names on that path, even though they are in directories outside the snapshot.
 //!
-//! A directory knows until when it was in a former parent, but not since when. So every parent that it has had since the instant counts as
-//! part of the way. That keeps a few names of directories too many, and no file.
+//! A directory records until when it was in a former parent, but not since when. Every parent that it has had
+//! since the instant therefore counts as part of the path. This keeps a few more directory names than
+//! necessary, but no files.
 //!
-//! [`Ways::missing`] names the directories that must be asked for. The caller asks until none is missing.
+//! [`Ways::missing`] returns the directories that must be fetched, and the caller repeats this until none is
+//! missing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -15,18 +17,19 @@ use std::sync::Arc;
 use eggs_proto::InodeId;
 use eggs_proto::pb::{DirectoryPlaces, Entry, FormerParent, Pin};
 
-/// The most steps of all ways together (JA-5). The rest of a way counts as unknown.
+/// Maximum total number of steps over all paths (JA-5). The rest of a path counts as unknown.
 const STEPS_MAX: usize = 1 << 20;
 
 /// A directory, and the instant of a snapshot.
 type DirectoryAt = (InodeId, u64);
 
-/// The directories through which snapshots are reached.
+/// The directories on the paths through which snapshots are reached.
 #[derive(Debug, Clone, Default)]
 pub struct Ways {
-    /// One snapshot of each directory that has some.
+    /// One snapshot for each directory that has any.
     tops: BTreeMap<InodeId, Arc<Pin>>,
-    /// One of the snapshots whose ways take a step. `InodeId::NULL` stands for a part of a way that is unknown.
+    /// For each step, one of the snapshots whose paths include it. `InodeId::NULL` stands for an unknown part
+    /// of a path.
     steps: BTreeMap<DirectoryAt, Arc<Pin>>,
     /// The steps whose parents are not known yet.
     waiting: Vec<(DirectoryAt, Arc<Pin>)>,
@@ -54,13 +57,14 @@ impl Ways {
         }
     }
 
-    /// The directories whose parents are needed next.
+    /// Returns the directories whose parents are needed next.
     pub fn missing(&self) -> Vec<InodeId> {
         let missing: BTreeSet<InodeId> = self.waiting.iter().map(|((directory, _), _)| *directory).collect();
         missing.into_iter().collect()
     }
 
-    /// Takes in the answer for all that were [`missing`](Ways::missing). A way ends at a directory that was purged.
+    /// Handles the reply for all [`missing`](Ways::missing) directories. A path ends at a directory that was
+    /// purged.
     pub fn learn(&mut self, answer: &[DirectoryPlaces]) {
         let places: BTreeMap<u64, &DirectoryPlaces> =
             answer.iter().map(|place| (place.directory, place)).collect();
@@ -73,8 +77,9 @@ impl Ways {
         }
     }
 
-    /// The snapshot that needs a dead entry: the entry is a name on its way, or owns its directory. If a part of a way is unknown, every
-    /// name that a directory had at that instant may be on it.
+    /// Returns a snapshot that needs a dead entry, because the entry is a name on the snapshot's path or owns
+    /// its directory. If part of a path is unknown, every name that a directory had at that instant may be on
+    /// it.
     pub fn pin(&self, entry: &Entry) -> Option<&Pin> {
         let target = InodeId(entry.target);
         let seen = entry.created_at..entry.died_at;
@@ -83,7 +88,8 @@ impl Ways {
         pin.filter(|_| target.is_directory()).map(Arc::as_ref)
     }
 
-    /// Whether a way is found only as long as a directory remembers a former parent.
+    /// Returns whether the path to a snapshot can only be found while `directory` records the former parent
+    /// `was`.
     pub fn needs(&self, directory: InodeId, was: &FormerParent) -> bool {
         self.through(directory, &(0..was.until)).is_some()
     }
@@ -104,7 +110,8 @@ mod tests {
         InodeId::new(InodeType::Directory, ShardId(2), counter)
     }
 
-    /// Of a snapshot of directory 1 at the instant 50, which was in these directories and is in directory 2 now.
+    /// Returns the paths for a snapshot of directory 1 at instant 50. Directory 1 was in `was_in` and is now
+    /// in directory 2.
     fn ways(was_in: &[FormerParent]) -> Ways {
         let mut ways = Ways::new(&[Pin { directory: inode(1).0, instant: 50, ..Pin::default() }]);
         let place = |directory: &InodeId| {

@@ -1,4 +1,4 @@
-//! Spans as the metadata describes them, checked before anything is done with them (CL-6, CL-7).
+//! Spans as the metadata describes them, validated before use (CL-6, CL-7).
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use eggs_proto::{BlockId, BlockServiceId, pb};
 
 use crate::layout::{Layout, LayoutError, Rules, Storage};
 
-/// What is wrong with a span.
+/// The reason why a span is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SpanError {
     #[error("span at {offset}: {size} bytes is not a valid size")]
@@ -25,7 +25,7 @@ pub enum SpanError {
     End { reached: u64, size: u64 },
 }
 
-/// A span that was checked and found to be sound.
+/// A span that has passed validation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredSpan {
     pub offset: u64,
@@ -33,7 +33,7 @@ pub struct StoredSpan {
     pub crc: u32,
     pub storage_class: u8,
     pub body: Body,
-    /// The same bytes in a bucket.
+    /// A copy of the span in a cloud bucket, if there is one.
     pub copy: Option<Arc<StoredSpan>>,
 }
 
@@ -53,7 +53,7 @@ pub struct StoredBlock {
 }
 
 impl StoredSpan {
-    /// Checks one span from the wire.
+    /// Validates and converts a span from the wire format.
     pub fn from_wire(span: pb::Span) -> Result<StoredSpan, SpanError> {
         let copy = span.copy().map(StoredSpan::from_wire).transpose()?.map(Arc::new);
         let pb::Span { offset, size, crc, storage_class: class, inline, blocks } = span;
@@ -106,7 +106,7 @@ impl StoredSpan {
         }
     }
 
-    /// The CRC of a range of the span, if that is exactly one cell.
+    /// Returns the CRC of a range of the span, if the range is exactly one cell.
     pub fn cell_crc(&self, offset: usize, length: usize) -> Option<u32> {
         let Body::Blocks { layout, blocks } = &self.body else { return None };
         let is_cell = length == layout.cell_size() && offset.is_multiple_of(length);
@@ -114,12 +114,13 @@ impl StoredSpan {
         blocks.get(number % layout.data())?.cell_crcs.get(number / layout.data()).copied()
     }
 
-    /// The offset of the first byte after the span.
+    /// Returns the offset of the first byte after the span.
     pub fn end(&self) -> u64 {
         self.offset + u64::from(self.size)
     }
 
-    /// How it is stored in a layout that is at least as wide and as strong as `to`, and its present first block.
+    /// Returns how the span would be stored in a layout that is at least as wide and as strong as `to`,
+    /// together with its current first block.
     pub fn refitted(&self, to: pb::SpanLayout) -> Result<(Storage, BlockId), SpanError> {
         let without_blocks = SpanError::Body { offset: self.offset, class: self.storage_class.into() };
         let Body::Blocks { layout, blocks } = &self.body else { return Err(without_blocks) };
@@ -129,7 +130,7 @@ impl StoredSpan {
         Ok((storage, blocks.first().ok_or(without_blocks)?.block))
     }
 
-    /// Whether its blocks, if it has any, are as `rules` would make them.
+    /// Returns whether the span's blocks, if it has any, are laid out as `rules` would lay them out.
     pub(crate) fn follows(&self, rules: &Rules) -> bool {
         let Body::Blocks { layout, .. } = self.body else { return true };
         let stored = Storage::Blocks { layout, storage_class: self.storage_class };
@@ -142,12 +143,12 @@ impl StoredSpan {
         let has_class = storage_class == self.storage_class;
         let by_former_defaults = || Rules::new(&pb::Policies::default())?.never_inline(self.size);
         match usual.fitting() {
-            // The janitor keeps it as the drives allow.
+            // The janitor adapts a fitted span to the available drives.
             Some(fitting) if fitting.fit() == layout.fit() => {
                 layout.parity() >= fitting.parity_min as usize
                     && (has_class || fitting.fit() == pb::Fit::AnyClass)
             }
-            // An upgrade does not end the sharing of what was stored by the former defaults.
+            // Spans that were stored under the former defaults can still be shared after an upgrade.
             Some(fitting) if fitting.fit() == pb::Fit::AnyClass && by_former_defaults() == Ok(stored) => {
                 layout.parity() >= usual.parity()
             }
@@ -176,8 +177,8 @@ fn body_of(offset: u64, size: u32, blocks: pb::Blocks) -> Result<Body, SpanError
     Ok(Body::Blocks { layout, blocks: stored.collect::<Result<_, _>>()? })
 }
 
-/// Checks a page of spans. The first must begin at `from`, or contain it if `inside` is set. The others must
-/// follow without a gap, within `size`. `last` says that no page follows.
+/// Validates a page of spans. The first span must begin at `from`, or contain it if `inside` is set. The
+/// others must follow without gaps, within `size`. `last` indicates that no page follows.
 pub fn check_page(
     spans: Vec<pb::Span>,
     from: u64,
@@ -278,7 +279,7 @@ mod tests {
     }
 
     proptest! {
-        /// CL-6: whatever the numbers, an answer and no panic.
+        /// CL-6: validation returns a result for any input, and never panics.
         #[test]
         fn hostile_spans_never_panic(
             offset in any::<u64>(), size in any::<u32>(), class in prop_oneof![0..4u32, any::<u32>()],

@@ -1,8 +1,7 @@
-//! Checks everything that a span has against everything that is known of it: cells, blocks, parity, and the
-//! span.
+//! Verifies all stored data of a span against its metadata: cells, blocks, parity, and the span as a whole.
 //!
-//! A read needs only as many cells as give the bytes. This looks at all of them, stripe by stripe, and
-//! continues after what is wrong. Memory: what the driver holds of one stripe.
+//! A read only needs enough cells to produce the bytes. Verification checks every cell, stripe by stripe, and
+//! continues after errors. The only memory needed is the one stripe that the driver holds.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,38 +13,39 @@ use crate::crc::{Crc, join};
 use crate::layout::Layout;
 use crate::span::{Body, StoredBlock, StoredSpan};
 
-/// Something that is not as it was written.
+/// A difference between the stored data and what was written.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Wrong {
-    /// Cells of the block do not have their CRCs. `stripe` is that of the first one.
+    /// One or more cells of the block fail their CRC check. `stripe` is the stripe of the first bad cell.
     Cell { block: usize, stripe: usize },
-    /// The bytes of the block do not have its CRC, although its cells have theirs.
+    /// The block fails its CRC check, although all its cells pass theirs.
     Block { block: usize },
-    /// Every cell of the stripe has its CRC, and yet the parity (or the other copy) does not fit the data.
+    /// Every cell of the stripe passes its CRC check, but the parity (or the other copy) does not match the
+    /// data.
     Parity { stripe: usize, block: usize },
-    /// Too few cells of the stripe are right, so its bytes are lost.
+    /// Too few cells of the stripe are intact, so its bytes are lost.
     Lost { stripe: usize },
-    /// The bytes do not have the CRC of the span.
+    /// The bytes do not match the CRC of the span.
     Span { found: u32 },
 }
 
-/// Verifies a span in blocks.
+/// Verifies a span that is stored in blocks.
 #[derive(Debug)]
 pub struct VerifySpan {
     span: Arc<StoredSpan>,
     layout: Layout,
     code: Option<Code>,
     next: usize,
-    /// Of each block seen whole so far.
+    /// Running CRC of each block, or `None` once one of its cells was unavailable.
     blocks: Vec<Option<Crc>>,
     bad_cells: BTreeSet<usize>,
-    /// Of the bytes, while none are lost.
+    /// Running CRC of the span's bytes, or `None` once any are lost.
     bytes: Option<Crc>,
     wrong: Vec<Wrong>,
 }
 
 impl VerifySpan {
-    /// `None` for a span without blocks.
+    /// Creates a verifier. Returns `None` for a span without blocks.
     pub fn new(span: Arc<StoredSpan>) -> Option<VerifySpan> {
         let Body::Blocks { layout, blocks } = &span.body else { return None };
         let layout = *layout;
@@ -69,7 +69,8 @@ impl VerifySpan {
         }
     }
 
-    /// Checks the next stripe. `cells` has a cell for every block, or `None` if it could not be had.
+    /// Checks the next stripe. `cells` has one element per block, which is `None` if the cell could not be
+    /// fetched.
     pub fn stripe(&mut self, cells: &[Option<Bytes>]) {
         let stripe = self.next;
         self.next += 1;
@@ -103,7 +104,7 @@ impl VerifySpan {
         }
     }
 
-    /// The data cells of a stripe, those that are missing computed.
+    /// Returns the data cells of a stripe, reconstructing any that are missing.
     fn data_of(&self, right: &[Option<&Bytes>]) -> Option<Vec<Bytes>> {
         if self.layout.is_mirrored() {
             return right.iter().flatten().next().map(|cell| vec![(*cell).clone()]);
@@ -145,7 +146,7 @@ impl VerifySpan {
         }
     }
 
-    /// Returns everything that is wrong. Call this after the last stripe.
+    /// Returns all problems that were found. Call this after the last stripe.
     pub fn end(mut self) -> Vec<Wrong> {
         for stripe in self.next..self.layout.stripes() {
             self.bytes = None;
@@ -174,7 +175,7 @@ mod tests {
     use bytes::BytesMut;
     use eggs_proto::{BlockId, BlockServiceId};
 
-    /// A span of (data, parity) blocks, and the stripes of its cells.
+    /// Returns a span with `data` data blocks and `parity` parity blocks, and its cells by stripe.
     fn span(size: u32, data: u32, parity: u32) -> (StoredSpan, Vec<Vec<Option<Bytes>>>) {
         let plain: Vec<u8> = (0..size).map(|n| (n.wrapping_mul(2_654_435_761) >> 11) as u8).collect();
         let layout = Layout::choose(size, data, parity, 4096).unwrap();

@@ -1,7 +1,8 @@
-//! The versions of a key, as S3 has them (ADR 0080).
+//! The versions of a key, as S3 presents them (ADR 0080).
 //!
-//! A key's entries are under its two names, in the directory of its path and in those that had this path before ([`Stay`]). This file
-//! turns them into a stack of versions. [`Reader`] does that page by page, and [`Planner`] decides how one of them is dropped.
+//! A key's entries are stored under its two names, in the directory at its path and in the directories that
+//! had this path before ([`Stay`]). This module turns the entries into a stack of versions. [`Reader`] does
+//! that page by page, and [`Planner`] decides how to drop one version.
 
 mod bookmark;
 mod plan;
@@ -26,23 +27,25 @@ pub use self::reader::Reader;
 use self::stack::Stack;
 pub use self::stay::Stay;
 
-/// How many removed directories of one path are searched for versions.
+/// Maximum number of removed directories of one path that are searched for versions.
 pub const REMOVED_MAX: usize = 64;
 const ID_DIGITS: usize = 16;
 
-/// Names a version among those of its key.
+/// Identifies one version of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum VersionId {
-    /// It got its name while versioning was not on. A key shows only the newest of these.
+    /// A version that got its name while versioning was not enabled. A key shows only its newest `null`
+    /// version.
     Null,
-    /// Its file. If that was a version before, it is the instant at which this one began.
+    /// The inode of the version's file. If that file has been a version before, the value is instead the
+    /// instant at which this version began.
     Inode(InodeId),
-    /// The implied delete marker above this file.
+    /// The implied delete marker above the given file.
     Implied(InodeId),
 }
 
 impl VersionId {
-    /// The id of a file or marker that became a version at `since`.
+    /// Returns the id of a file or marker that became a version at `since`.
     pub fn of(versioned: Option<&Versioned>, target: InodeId, since: Time) -> VersionId {
         match versioned {
             Some(versioned) if versioned.versioning.was_on_at(since) => VersionId::Inode(target),
@@ -50,7 +53,7 @@ impl VersionId {
         }
     }
 
-    /// Accepts only what `Display` writes.
+    /// Parses an id. Accepts only the exact form that `Display` writes.
     pub fn parse(text: &str) -> Option<VersionId> {
         let inode = |digits: &str| u64::from_str_radix(digits, 16).ok().map(InodeId);
         let id = match text {
@@ -76,7 +79,8 @@ impl fmt::Display for VersionId {
 pub enum Kind {
     File,
     Marker,
-    /// Stands for a deletion that has left no marker, such as that of a mount. It is not stored.
+    /// Represents a deletion that left no marker, such as a deletion through a mount. An implied marker is
+    /// not stored.
     ImpliedMarker,
 }
 
@@ -86,12 +90,12 @@ pub struct KeyVersion {
     pub kind: Kind,
     pub is_latest: bool,
     pub directory: InodeId,
-    /// An implied marker has the entry of the file below it.
+    /// The version's entry. An implied marker has the entry of the file below it.
     pub entry: pb::Entry,
 }
 
 impl KeyVersion {
-    /// Takes an entry that [`is_version`], as the latest of its key.
+    /// Creates a version from an entry for which [`is_version`] holds, and marks it as the latest of its key.
     pub fn of(versioned: Option<&Versioned>, directory: InodeId, entry: pb::Entry) -> KeyVersion {
         let id = VersionId::of(versioned, number(&entry), entry.version_since());
         let kind = if entry.state().is_marker { Kind::Marker } else { Kind::File };
@@ -126,32 +130,33 @@ impl KeyVersion {
     }
 }
 
-/// The directories of one path.
+/// The current and removed directories of one path.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Place {
-    /// `None`: a key has only its living file, as the version `null`.
+    /// The path's versioning settings. If this is `None`, a key has only its current file, as the version
+    /// `null`.
     pub versioned: Option<Versioned>,
     pub living: Option<InodeId>,
-    /// At most [`REMOVED_MAX`], the last removed first.
+    /// Up to [`REMOVED_MAX`] removed directories, most recently removed first.
     pub removed: Vec<InodeId>,
 }
 
 impl Place {
-    /// Of directories that were never moved.
+    /// Returns the stays of the directories, assuming that they were never moved.
     pub fn stays(&self) -> Vec<Stay> {
         self.directories().map(Stay::always).collect()
     }
 
-    /// Those whose dead maps may have versions.
+    /// Returns the directories whose dead maps may contain versions.
     pub fn directories(&self) -> impl Iterator<Item = InodeId> + '_ {
         self.living.iter().chain(&self.removed).copied().filter(|_| self.versioned.is_some())
     }
 }
 
-/// What a [`Reader`] needs or has found.
+/// A request or a result from a [`Reader`].
 #[derive(Debug, Clone, PartialEq)]
 pub enum Step {
-    /// These can be sent at the same time.
+    /// Listings that the caller must perform. They can be sent concurrently.
     Read(Vec<pb::List>),
     Version(KeyVersion),
     /// A version that was dropped, or a `null` version that a newer one hides.
@@ -159,12 +164,12 @@ pub enum Step {
     End,
 }
 
-/// No entry that has died before this instant is a version.
+/// Returns when versioning began. An entry that was deleted or replaced before this instant is not a version.
 pub fn began_at(versioned: &Versioned) -> Time {
     versioned.versioning.changes.first().map_or(Time::MAX, |&first| Time(first))
 }
 
-/// Whether a living or dead entry is a version, unless a newer `null` hides it.
+/// Returns whether a living or dead entry is a version, ignoring whether a newer `null` version hides it.
 pub fn is_version(versioned: Option<&Versioned>, entry: &pb::Entry, now: Time) -> bool {
     if entry.version_until() == Time::MAX {
         return InodeId(entry.target).is_file() && !entry.placeholder;
@@ -174,7 +179,8 @@ pub fn is_version(versioned: Option<&Versioned>, entry: &pb::Entry, now: Time) -
     })
 }
 
-/// The versions of a key, newest first, from all its entries and their directories, in any order. It does not follow hard links.
+/// Returns the versions of a key, newest first. `entries` has all entries of the key with their directories,
+/// in any order. Hard links are not followed.
 pub fn versions_of(
     versioned: Option<&Versioned>,
     now: Time,
@@ -182,7 +188,7 @@ pub fn versions_of(
 ) -> Vec<KeyVersion> {
     entries.retain(|(_, entry)| is_version(versioned, entry, now) || entry.is_dropped());
     entries.sort_by_key(|(_, entry)| Reverse(rank(entry)));
-    // A file that died between two listings is in both.
+    // A file that was deleted or replaced between two listings appears in both.
     let mut seen = BTreeSet::new();
     entries.retain(|(_, entry)| seen.insert(identity(entry)));
     let mut stack = Stack::default();
@@ -197,18 +203,19 @@ pub fn versions_of(
     shown.collect()
 }
 
-/// Orders entries, the newest last. If both names of a key lead to files, readers get that of the first name.
+/// Returns a sort key that puts the newest entry last. If both names of a key point to files, readers get the
+/// file under the first name.
 fn rank(entry: &pb::Entry) -> impl Ord + use<> {
     let is_living = entry.version_until() == Time::MAX;
     (is_living, is_living && !entry.name.ends_with(BESIDE), entry.version_since(), entry.died_at)
 }
 
-/// The same for the living and the dead entry of one version.
+/// Returns a value that is equal for the living and the dead entry of one version.
 fn identity(entry: &pb::Entry) -> (u64, Time) {
     (entry.target, entry.version_since())
 }
 
-/// What the id of a version is made of.
+/// Returns the number from which the id of a version is built.
 fn number(entry: &pb::Entry) -> InodeId {
     let since = entry.version_since().0;
     let is_first = entry.at_key().arrived_at == 0 && since == entry.life().since;

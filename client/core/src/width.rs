@@ -1,12 +1,13 @@
-//! How much of one file must be on its way to keep a cluster busy (ADR 0087).
+//! Computes how much of one file must be in flight to keep a cluster busy (ADR 0087).
 
-/// A block of a usual span and a half, so that a host has work while the next one is asked for.
+/// Read-ahead per host or hard disk: one and a half blocks of a typical span, so that a host has work while
+/// the next block is requested.
 const AHEAD_BYTES_PER_LANE: u64 = 24 << 20;
-/// Enough for about forty hosts. Beyond that, no client's own link keeps up.
+/// Maximum read-ahead, enough for about forty hosts. Beyond that, the client's own link is the bottleneck.
 const AHEAD_BYTES_MAX: u64 = 1 << 30;
 const SPANS_MAX: usize = 8;
 
-/// The parts of a cluster that work at the same time: its hosts, or its hard disks if those are more.
+/// The parallelism of a cluster: the number of its hosts, or of its hard disks if that is larger.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Width(usize);
 
@@ -15,12 +16,13 @@ impl Width {
         Width(hosts.max(hard_disks))
     }
 
-    /// How far a reader that keeps waiting may fetch ahead.
+    /// Returns how many bytes a reader that keeps waiting for data may fetch ahead.
     pub fn ahead_bytes(self) -> u64 {
         AHEAD_BYTES_MAX.min(AHEAD_BYTES_PER_LANE * self.0 as u64)
     }
 
-    /// How many spans of this many blocks a writer sends at a time. One more than covers the cluster hides the pause between two.
+    /// Returns how many spans of `blocks` blocks a writer sends concurrently. This is one more than is needed
+    /// to cover the cluster, which hides the pause between two spans.
     pub fn spans(self, blocks: usize) -> usize {
         if self.0 <= 1 { 1 } else { SPANS_MAX.min(self.0.div_ceil(blocks.max(1)) + 1) }
     }

@@ -1,8 +1,7 @@
-//! Writes the blocks of one span: all at once, and a block that fails or whose host is silent is placed again (CL-4, CL-5,
-//! CL-20).
+//! Writes all blocks of one span concurrently. A block whose write fails, or whose host is unresponsive, is
+//! placed again (CL-4, CL-5, CL-20).
 //!
-//! The driver calls [`WriteSpan::poll`] until it returns nothing, does what each step says, and reports the
-//! result.
+//! The driver calls [`WriteSpan::poll`] until it returns `None`, performs each step, and reports the result.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -13,16 +12,16 @@ use eggs_proto::{BlockId, BlockServiceId, pb};
 use crate::encode::{Encoded, encode};
 use crate::layout::Storage;
 
-/// How many times blocks of one span are placed again before the span is given up.
+/// Maximum number of rounds in which blocks of one span are placed again before the span fails.
 pub const REPLACE_ROUNDS_MAX: u32 = 8;
-/// Longest certificate or proof believed.
+/// Maximum accepted length of a certificate or proof.
 const MAC_BYTES_MAX: usize = 64;
 
 /// A block that should be written.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WriteBlock {
     pub index: usize,
-    /// Counts the placements of this block. Return it with the outcome.
+    /// Number of times that this block has been placed. Pass it back with the outcome.
     pub attempt: u32,
     pub service: BlockServiceId,
     pub block: BlockId,
@@ -32,7 +31,7 @@ pub struct WriteBlock {
 }
 
 impl WriteBlock {
-    /// A block at the place that the shard has chosen.
+    /// Creates the write for a block at the place that the shard has chosen.
     pub fn placed(placed: &pb::PlacedBlock, attempt: u32) -> WriteBlock {
         WriteBlock {
             index: placed.index as usize,
@@ -46,38 +45,41 @@ impl WriteBlock {
     }
 }
 
-/// What to do next.
+/// An action for the driver to perform.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WriteStep {
     Write(WriteBlock),
-    /// Ask the shard to place these blocks elsewhere, and pass its answer to [`WriteSpan::replaced`].
+    /// Ask the shard to place these blocks elsewhere, and pass its reply to [`WriteSpan::replaced`].
     Replace {
         indexes: Vec<u32>,
         avoid: Vec<u64>,
     },
-    /// The same for blocks that are still being written. If the shard has no other place, call [`WriteSpan::not_moved`].
+    /// Like `Replace`, but for blocks that are still being written. If the shard has no other place, call
+    /// [`WriteSpan::not_moved`].
     Move {
         indexes: Vec<u32>,
         avoid: Vec<u64>,
     },
-    /// Every block is durable. There is one proof for each, in order.
+    /// Every block is durable. Contains one proof per block, in order.
     Ready(Vec<Bytes>),
-    /// The span was given up, for these reasons.
+    /// Writing the span failed, for the given reasons.
     Failed(String),
 }
 
-/// How a span is sent again after its write has failed for want of disks.
+/// How to retry a span after its write has failed for lack of usable disks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Instead {
-    /// Coded in the layout that the shard has named.
+    /// Re-encode the span in the layout that the shard has proposed.
     Layout(pb::SpanLayout),
-    /// As it is, but avoiding the disks that have failed. The shard then names a layout for the others.
+    /// Send the span unchanged, but avoid the disks that have failed. The shard then proposes a layout for
+    /// the remaining disks.
     OtherDisks,
     Bucket,
 }
 
 impl Instead {
-    /// Codes the span for this, in its own buffer if nothing else uses that any more. This takes computing time.
+    /// Re-encodes the span for this fallback, reusing its buffer if nothing else refers to it. This is
+    /// CPU-intensive.
     pub fn recode(self, encoded: Encoded) -> Result<Encoded, PlacementError> {
         let storage = match self {
             Instead::Layout(layout) => encoded.layout.refitted(encoded.size, layout),
@@ -93,7 +95,7 @@ impl Instead {
     }
 }
 
-/// The shard's answer does not fit the request.
+/// Error returned when the shard's reply does not match the request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("placement of blocks: {0}")]
 pub struct PlacementError(pub String);
@@ -106,7 +108,7 @@ enum Slot {
     Written(Bytes),
 }
 
-/// Writes the blocks of one span.
+/// State machine that writes the blocks of one span.
 #[derive(Debug)]
 pub struct WriteSpan {
     size: u32,
@@ -114,18 +116,19 @@ pub struct WriteSpan {
     spills: bool,
     is_fitted: bool,
     is_mirrored: bool,
-    /// The shard has placed nothing, and perhaps named another layout.
+    /// The fallback to use if the shard placed no blocks, which may be another layout that it proposed.
     left_out: Option<Instead>,
     first_block: BlockId,
     crcs: Vec<u32>,
     slots: Vec<(Slot, u32)>,
-    /// The services that were avoided from the beginning, that have failed since, and that are silent now.
+    /// The services that were avoided from the start. `failed` has the services that have failed since, and
+    /// `silent` the services that are currently unresponsive.
     avoided: Vec<u64>,
     failed: BTreeSet<u64>,
     silent: Vec<u64>,
-    /// The shard had no other place for the blocks on silent services.
+    /// Whether the shard had no other place for the blocks on unresponsive services.
     stays: bool,
-    /// The last move was from a host that still works.
+    /// Whether the last move was away from a host that is slow but still works.
     is_leaving_slow: bool,
     rounds: u32,
     replacing: Vec<u32>,
@@ -135,7 +138,8 @@ pub struct WriteSpan {
 }
 
 impl WriteSpan {
-    /// `blocks` is what the shard was asked to place, and `placed` its answer.
+    /// Starts writing a span. `blocks` is the placement request that was sent to the shard, and `placed` is
+    /// its reply.
     pub fn new(blocks: &pb::NewBlocks, placed: &[pb::PlacedBlock]) -> Result<WriteSpan, PlacementError> {
         let size = blocks
             .stripes
@@ -172,7 +176,8 @@ impl WriteSpan {
         Ok(span)
     }
 
-    /// As [`WriteSpan::new`], also for a fitted span.
+    /// Like [`WriteSpan::new`], but also handles a fitted span, for which the shard may propose another
+    /// layout.
     pub fn answered(blocks: &pb::NewBlocks, reply: &pb::EdenReply) -> Result<WriteSpan, PlacementError> {
         let Some(layout) = reply.blocks.first().and_then(|first| first.instead) else {
             return WriteSpan::new(blocks, &reply.blocks);
@@ -180,14 +185,15 @@ impl WriteSpan {
         Ok(WriteSpan { left_out: Some(Instead::Layout(layout)), ..WriteSpan::new(blocks, &[])? })
     }
 
-    /// What to try after [`WriteStep::Failed`], or after the shard has refused [`WriteStep::Replace`].
+    /// Returns the fallback to try after [`WriteStep::Failed`], or after the shard has rejected
+    /// [`WriteStep::Replace`].
     pub fn instead(&self) -> Option<Instead> {
         self.left_out
             .or(self.is_fitted.then_some(Instead::OtherDisks))
             .or(self.spills.then_some(Instead::Bucket))
     }
 
-    /// Whether a disk has refused a block for lack of room.
+    /// Returns whether a disk has rejected a block because it is full.
     pub fn has_met_full_disk(&self) -> bool {
         self.reasons.iter().any(|why| why.contains(&eggs_proto::BlockError::NoSpace.to_string()))
     }
@@ -196,7 +202,8 @@ impl WriteSpan {
         self.is_fitted
     }
 
-    /// What to ask the shard to place then. `encoded` is from [`Instead::recode`].
+    /// Returns the placement request for retrying with the fallback `instead`. `encoded` is the result of
+    /// [`Instead::recode`].
     pub fn again(&self, encoded: &Encoded, instead: Instead) -> pb::NewBlocks {
         let storage_class = match instead {
             Instead::Layout(layout) => layout.storage_class as u8,
@@ -212,12 +219,12 @@ impl WriteSpan {
         all.into_iter().collect()
     }
 
-    /// Whether the span goes to a bucket if this fails.
+    /// Returns whether the span falls back to a cloud bucket if this write fails.
     pub fn spills(&self) -> bool {
         self.spills
     }
 
-    /// Takes the blocks that should be written now, and leaves other steps.
+    /// Removes and returns the blocks that should be written now, leaving other steps queued.
     pub fn writes(&mut self) -> impl Iterator<Item = WriteBlock> {
         std::iter::from_fn(|| match self.steps.pop_front_if(|step| matches!(step, WriteStep::Write(_)))? {
             WriteStep::Write(block) => Some(block),
@@ -229,22 +236,22 @@ impl WriteSpan {
         self.storage_class
     }
 
-    /// The id with which the first block was last placed.
+    /// Returns the id that the first block got in its latest placement.
     pub fn first_block(&self) -> BlockId {
         self.first_block
     }
 
-    /// The next thing to do, if there is one now.
+    /// Returns the next action to perform, if one is ready.
     pub fn poll(&mut self) -> Option<WriteStep> {
         self.steps.pop_front()
     }
 
-    /// The services that could not be written to. They are worth avoiding in the next span too.
+    /// Returns the services on which writes have failed. The next span should avoid them too.
     pub fn avoid(&self) -> impl Iterator<Item = BlockServiceId> {
         self.failed.iter().map(|&id| BlockServiceId(id))
     }
 
-    /// The services whose proofs are missing.
+    /// Returns the services whose proofs are still outstanding.
     pub fn awaited(&self) -> impl Iterator<Item = BlockServiceId> {
         self.slots.iter().filter_map(|(slot, _)| match slot {
             Slot::Writing(service) => Some(*service),
@@ -252,12 +259,13 @@ impl WriteSpan {
         })
     }
 
-    /// Whether the block still has this place, and no proof.
+    /// Returns whether `block` is still at this placement and has no proof yet.
     pub fn awaits(&self, block: &WriteBlock) -> bool {
         self.current(block.index, block.attempt).is_some()
     }
 
-    /// These services are on silent hosts, so the blocks that wait for them should go elsewhere.
+    /// Reports that `services` are on unresponsive hosts, so that the blocks waiting for them are moved
+    /// elsewhere.
     pub fn silent(&mut self, services: Vec<u64>) {
         self.silent = services;
         if self.over || self.stays || !self.replacing.is_empty() || self.rounds >= REPLACE_ROUNDS_MAX {
@@ -270,8 +278,9 @@ impl WriteSpan {
         }
     }
 
-    /// These services are on a host that is far behind, so their blocks should go elsewhere (CL-22). Only the blocks of a fitted span
-    /// do, because for these the shard refuses places that survive less than the cluster promises.
+    /// Reports that `services` are on a host that is far behind, so that their blocks are moved elsewhere
+    /// (CL-22). Only the blocks of a fitted span are moved, because for those the shard rejects placements
+    /// that survive fewer failures than the cluster promises.
     pub fn slow(&mut self, services: Vec<u64>) {
         if self.over || !self.is_fitted || self.rounds > 0 {
             return;
@@ -284,22 +293,23 @@ impl WriteSpan {
         }
     }
 
-    /// What to ask the shard to place after it has refused to move blocks off a slow host: the whole span without the disks in `avoid`.
-    /// The answer names a narrower layout, and the blocks keep their places until the span is sent in that.
+    /// Returns the placement request to send after the shard has declined to move blocks off a slow host: the
+    /// whole span, without the disks in `avoid`. The reply proposes a narrower layout, and the blocks keep
+    /// their places until the span is sent in that layout.
     ///
-    /// `None`: the host was silent.
+    /// Returns `None` if the host was unresponsive rather than slow.
     pub fn around_slow(&self, encoded: &Encoded, avoid: &[u64]) -> Option<pb::NewBlocks> {
         let blocks = || pb::NewBlocks { avoid: avoid.to_vec(), ..self.again(encoded, Instead::OtherDisks) };
         self.is_leaving_slow.then(blocks)
     }
 
-    /// Whether the shard has placed nothing, because the disks that it may use have no room.
+    /// Returns whether the shard placed no blocks because the disks that it may use are full.
     pub fn is_left_to_bucket(&self) -> bool {
         self.left_out == Some(Instead::Bucket)
     }
 
-    /// A slow host is no reason to use the bucket. So if the span has found no room without its disks, it should be offered to them
-    /// again. Returns whether that is so.
+    /// Stops avoiding the `slow` disks if the span found no space without them, because a slow host is not a
+    /// reason to use the bucket. Returns whether the span should be offered to the disks again.
     pub fn returns_to(&mut self, slow: &[u64]) -> bool {
         let has_avoided = self.avoided.iter().any(|disk| slow.contains(disk));
         let returns = self.is_fitted && self.is_left_to_bucket() && has_avoided;
@@ -310,8 +320,9 @@ impl WriteSpan {
         returns
     }
 
-    /// The shard has refused [`WriteStep::Move`]. The blocks stay where they are, until they are written or fail. A span that can be
-    /// narrower does not wait for a silent host, and fails at once.
+    /// Reports that the shard has rejected [`WriteStep::Move`]. The blocks stay where they are until they are
+    /// written or fail. A span that can use a narrower layout does not wait for an unresponsive host, and
+    /// fails immediately.
     pub fn not_moved(&mut self) {
         if self.is_fitted && !self.is_mirrored && !self.is_leaving_slow {
             self.over = true;
@@ -322,7 +333,7 @@ impl WriteSpan {
         self.advance();
     }
 
-    /// The block service says that the block is durable.
+    /// Reports that the block service has confirmed that a block is durable.
     pub fn written(&mut self, index: usize, attempt: u32, proof: Bytes) {
         if proof.is_empty() || proof.len() > MAC_BYTES_MAX {
             return self.failed(index, attempt, "the proof is not valid".to_owned());
@@ -334,7 +345,7 @@ impl WriteSpan {
         self.advance();
     }
 
-    /// The block could not be written there.
+    /// Reports that a block could not be written at its current placement.
     pub fn failed(&mut self, index: usize, attempt: u32, why: String) {
         let Some(service) = self.current(index, attempt) else { return };
         self.slots[index].0 = Slot::Unplaced;
@@ -343,14 +354,15 @@ impl WriteSpan {
         self.advance();
     }
 
-    /// The shard's answer to [`WriteStep::Replace`] or [`WriteStep::Move`].
+    /// Handles the shard's reply to [`WriteStep::Replace`] or [`WriteStep::Move`].
     pub fn replaced(&mut self, placed: &[pb::PlacedBlock]) -> Result<(), PlacementError> {
         self.place(placed)?;
         self.advance();
         Ok(())
     }
 
-    /// Late word of a placement that is no more is nothing to act on.
+    /// Returns the service that a block is being written to, if `attempt` is its current placement. Late
+    /// results for earlier placements must be ignored.
     fn current(&self, index: usize, attempt: u32) -> Option<BlockServiceId> {
         match self.slots.get(index) {
             Some((Slot::Writing(service), current)) if *current == attempt && !self.over => Some(*service),
@@ -393,7 +405,7 @@ impl WriteSpan {
         (0..).zip(&self.slots).filter(|(_, (slot, _))| is(slot)).map(|(index, _)| index).collect()
     }
 
-    /// Notes that the shard is asked for other places. Returns the services to avoid.
+    /// Records that the shard is being asked for new placements. Returns the services to avoid.
     fn begin_round(&mut self, indexes: &[u32]) -> Vec<u64> {
         self.rounds += 1;
         self.is_leaving_slow = false;
@@ -476,7 +488,7 @@ mod tests {
         span.replaced(&[placed(1, 3)]).unwrap();
         let [WriteStep::Write(write)] = &steps(&mut span)[..] else { panic!() };
         assert_eq!((write.index, write.attempt, write.service), (1, 2, BlockServiceId(3)));
-        // CL-4: the proof of the placement before does not count.
+        // CL-4: a proof for the previous placement does not count.
         span.written(1, 1, Bytes::from_static(b"late"));
         assert_eq!(steps(&mut span), []);
         span.written(1, 2, Bytes::from_static(b"p1"));
@@ -496,7 +508,8 @@ mod tests {
             assert_eq!(steps(&mut span), [WriteStep::Move { indexes: vec![1], avoid: vec![1, 2, 9] }]);
             span
         };
-        // CL-4: a proof that comes while the shard is asked counts only if the block stays.
+        // CL-4: a proof that arrives while the request to the shard is in flight only counts if the block
+        // stays.
         let mut moved = moving();
         let mut stayed = moving();
         for span in [&mut moved, &mut stayed] {
@@ -559,7 +572,8 @@ mod tests {
     }
 
     proptest! {
-        /// CL-4, CL-5: ends in Ready with the proofs of the last placements, or in Failed after enough rounds.
+        /// CL-4, CL-5: the write ends in `Ready` with the proofs of the latest placements, or in `Failed`
+        /// after the maximum number of rounds.
         #[test]
         fn random_failures(count in 1..14u32, failing in 0..90u64, seed in any::<u64>()) {
             let mut state = seed | 1;

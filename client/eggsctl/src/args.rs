@@ -24,22 +24,23 @@ pub struct JsonFlag {
     pub json: bool,
 }
 
-/// Reads the past.
+/// Reads from history.
 #[derive(Debug, Clone, Args)]
 pub struct AtArg {
-    /// Read from history: the state at this time or in the snapshot of this name: 10min (ago), 15:00 (today), 'yesterday 18:00', monday,
-    /// 2026-12-01, '2026-12-01 18:00', RFC 3339
+    /// Read the state at this time, or in the snapshot with this name. Examples: 10min (ago), 15:00 (today),
+    /// 'yesterday 18:00', monday, 2026-12-01, '2026-12-01 18:00', RFC 3339
     #[arg(long, value_name = "TIME", value_parser = moment::typed)]
     at: Option<Moment>,
 }
 
 impl AtArg {
-    /// As it was typed, if it was.
+    /// Returns the argument as the user typed it, if it was given.
     pub fn typed(&self) -> Option<&str> {
         self.at.as_ref().map(Moment::text)
     }
 
-    /// By the cluster's clock; unset is now. `paths` are what the command reads: they tell snapshots of one name apart.
+    /// Resolves the argument to a time on the cluster's clock. An unset time means now. `paths` are the paths
+    /// that the command reads, and distinguish snapshots with the same name.
     pub async fn time(&self, client: &Client, paths: &[ClusterPath]) -> Outcome<Time> {
         let Some(at) = &self.at else { return Ok(Time::ZERO) };
         let time = at.past(client, paths).await?;
@@ -47,17 +48,17 @@ impl AtArg {
         Ok(time)
     }
 
-    /// The tree as it was then.
+    /// Returns a view of the tree at the requested time.
     pub async fn view(&self, context: &Context, paths: &[ClusterPath]) -> Outcome<View> {
         let client = context.client().await?;
         Ok(client.at(self.time(client, paths).await?).with_whole_trees())
     }
 }
 
-/// Sizes for people. It takes `-h`, so the help of these commands is at `--help` alone.
+/// Human-readable sizes. This flag uses `-h`, so commands that have it show their help only with `--help`.
 #[derive(Debug, Clone, Copy, Args)]
 pub struct HumanFlag {
-    /// Print sizes as in 1.5 GiB instead of bytes
+    /// Print sizes like 1.5 GiB instead of in bytes
     #[arg(short = 'h', long = "human-readable")]
     pub human: bool,
     /// Print help
@@ -65,12 +66,14 @@ pub struct HumanFlag {
     help: Option<bool>,
 }
 
-/// For clap: a path in the cluster. A relative one is wrong usage, with the fix in the message.
+/// Returns a clap parser for a path in the cluster. A relative path is a usage error, whose message suggests
+/// the fix.
 pub fn path() -> impl TypedValueParser<Value = ClusterPath> {
     OsStringValueParser::new().try_map(|typed| typed_path(&typed))
 }
 
-/// As [`ClusterPath::typed`]. Its advice to begin with `/` would name another file for a relative path in a mount.
+/// Like [`ClusterPath::typed`], but with different advice for a relative path in a mount, where prefixing `/`
+/// would refer to another file.
 pub fn typed_path(typed: &OsStr) -> Result<ClusterPath, String> {
     ClusterPath::typed(typed).map_err(|reason| match InMount::find_relative(typed) {
         Some(found) => format!("paths in the cluster are absolute; {}", found.advice()),
@@ -78,14 +81,15 @@ pub fn typed_path(typed: &OsStr) -> Result<ClusterPath, String> {
     })
 }
 
-/// For clap: the lifetime of a lock or key.
+/// Parses the lifetime of a lock or key, for clap.
 pub fn lifetime(text: &str) -> Result<Duration, String> {
     let [least, most] = [LEASE_MIN, LEASE_MAX].map(humantime::format_duration);
     let lifetime = Some(times::typed_duration(text)?).filter(|time| (LEASE_MIN..=LEASE_MAX).contains(time));
     lifetime.ok_or_else(|| format!("must be from {least} to {most}"))
 }
 
-/// For clap: a number of things, as in `500k`, `1.5M` or `1,000,000`. Unlike those of sizes, its units are powers of 1000.
+/// Parses a count such as `500k`, `1.5M` or `1,000,000`, for clap. Unlike the units of sizes, its units are
+/// powers of 1000.
 pub fn count(text: &str) -> Result<u64, String> {
     let wrong = || format!("'{text}' is not a valid number; use 1000, 500k or 1.5M");
     let upper = text.to_ascii_uppercase();
@@ -93,7 +97,7 @@ pub fn count(text: &str) -> Result<u64, String> {
     let with_unit = units.find_map(|(unit, zeros)| Some((upper.strip_suffix(unit)?, zeros)));
     let (number, zeros) = with_unit.unwrap_or((upper.as_str(), 0));
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-    // In many countries, `1,5M` means 1.5M.
+    // Only accept separators between groups of three digits, because `1,5M` means 1.5M in many countries.
     let is_grouped = whole.split([',', '_']).skip(1).all(|group| group.len() == 3);
     if whole.is_empty() || !is_grouped || fraction.len() > zeros {
         return Err(wrong());

@@ -1,6 +1,6 @@
-//! How this program was built.
+//! Information about how this program was built.
 
-/// What a development build says about itself where speed matters.
+/// The warning that a development build prints where performance matters.
 pub const NOTICE: Option<&str> = if cfg!(debug_assertions) {
     Some(
         "for development, and slow. For real data and measurements, use target/release/eggsctl from `cargo build --release`",

@@ -1,4 +1,4 @@
-//! The options that say where the host's cache is, and what it keeps.
+//! Options for the location and contents of the host's cache.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -9,13 +9,14 @@ use eggs_trees::sizes;
 use eggs_trees::times::typed_duration;
 
 const VARIABLE: &str = "EGGS_CACHE_DIR";
-/// A smaller size was probably meant in another unit.
+/// Cache size below which a warning is printed, because the user probably meant another unit.
 const USEFUL_BYTES_MIN: u64 = 1 << 20;
 
 #[derive(Debug, Clone, Args)]
 pub struct CacheDir {
-    /// The directory of this host's cache. Written data of mounts waits there, too, until it is stored. It must not be in a mount of a
-    /// cluster [default: /var/cache/eggsfs; of users other than root: $XDG_CACHE_HOME/eggsfs]
+    /// Directory for this host's cache. Data written through mounts is also buffered there until it is
+    /// stored. Must not be inside a mount of a cluster
+    /// [default: /var/cache/eggsfs; of users other than root: $XDG_CACHE_HOME/eggsfs]
     #[arg(long = "cache-dir", env = VARIABLE, value_name = "DIR")]
     pub typed: Option<PathBuf>,
 }
@@ -26,30 +27,31 @@ impl CacheDir {
     }
 }
 
-/// The directory of commands that have no `--cache-dir`.
+/// Returns the cache directory for commands that have no `--cache-dir`.
 pub fn usual_directory() -> PathBuf {
     std::env::var_os(VARIABLE)
         .filter(|named| !named.is_empty())
         .map_or_else(eggs_mount::default_cache, PathBuf::from)
 }
 
-/// Settings that the directory remembers, for all programs.
+/// Settings that are saved in the cache directory and apply to all programs that use it.
 #[derive(Debug, Clone, Args)]
 pub struct CacheArgs {
-    /// How much the cache keeps; 0 is no limit. A tenth of its disk stays free [default: as before; in a new cache 10G]
+    /// Maximum size of the cache; 0 means no limit. A tenth of its disk is always left free
+    /// [default: as before; in a new cache 10G]
     #[arg(long, value_name = "SIZE", value_parser = sizes::typed)]
     cache_size: Option<u64>,
-    /// How long it keeps what is not read [default: as before; in a new cache 7d]
+    /// How long the cache keeps data that is not read [default: as before; in a new cache 7d]
     #[arg(long, value_name = "TIME", value_parser = typed_duration)]
     cache_ttl: Option<Duration>,
-    /// Which contents it keeps [default: as before; in a new cache slow]
+    /// Which file contents to cache [default: as before; in a new cache slow]
     #[arg(long, value_name = "WHICH", value_enum)]
     cache: Option<Which>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Which {
-    /// Those that are not on flash
+    /// Only contents that are not stored on flash
     Slow,
     All,
 }
@@ -67,7 +69,7 @@ impl CacheArgs {
         settings
     }
 
-    /// The same options for another process.
+    /// Returns these options as command-line arguments for another process.
     pub fn arguments(&self) -> impl Iterator<Item = String> {
         let size = self.cache_size.map(|size| format!("--cache-size={size}"));
         let ttl = self.cache_ttl.map(|ttl| format!("--cache-ttl={}ns", ttl.as_nanos().min(u64::MAX.into())));
@@ -79,19 +81,20 @@ impl CacheArgs {
 /// How a mount or a server reads from the caches of other hosts.
 #[derive(Debug, Clone, Args)]
 pub struct PeerArgs {
-    /// How long a peer may take to fetch a piece before this host fetches it, too; `never` asks no peers
+    /// How long a peer may take to fetch a piece before this host fetches it too; `never` disables reading
+    /// from peers
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = period)]
     peer_timeout: Duration,
-    /// The bytes per second that peers are assumed to deliver, until that is measured
+    /// Assumed throughput of peers in bytes per second, until it has been measured
     #[arg(long, value_name = "RATE", default_value = "200M", value_parser = sizes::typed)]
     peer_rate: u64,
-    /// Whether long reads use the disks or the bucket beside slow peers. `off` saves the fees of a cloud
+    /// Whether long reads also use the disks or the bucket when peers are slow. `off` saves cloud fees
     #[arg(long, value_name = "on|off", default_value = "on", value_parser = ["on", "off"], hide_possible_values = true)]
     hybrid: String,
 }
 
 impl PeerArgs {
-    /// `None`: no peers are asked.
+    /// Returns the peer settings, or `None` if reading from peers is disabled.
     pub fn settings(&self) -> Option<PeerSettings> {
         let mut settings = PeerSettings::default();
         (settings.timeout, settings.rate, settings.hybrid) =
@@ -99,7 +102,7 @@ impl PeerArgs {
         (!self.peer_timeout.is_zero()).then_some(settings)
     }
 
-    /// The same options for another process.
+    /// Returns these options as command-line arguments for another process.
     pub fn arguments(&self) -> [String; 3] {
         let PeerArgs { peer_timeout, peer_rate, hybrid } = self;
         [
@@ -110,7 +113,7 @@ impl PeerArgs {
     }
 }
 
-/// As [`typed_duration`], but it may be 0.
+/// Like [`typed_duration`], but also accepts 0.
 pub fn duration_or_none(text: &str) -> Result<Duration, String> {
     match text.trim_end_matches(char::is_alphabetic) {
         "0" => Ok(Duration::ZERO),
@@ -118,7 +121,7 @@ pub fn duration_or_none(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// [`Duration::ZERO`] stands for `never`.
+/// Parses a duration, returning [`Duration::ZERO`] for `never`.
 pub fn period(text: &str) -> Result<Duration, String> {
     if text == "never" { Ok(Duration::ZERO) } else { duration_or_none(text) }
 }

@@ -1,4 +1,4 @@
-//! The whole command line: the list of all commands. Only `main` imports it.
+//! The top-level command line, with the list of all commands. Only `main` imports this module.
 
 mod short_help;
 
@@ -15,8 +15,8 @@ use crate::global::Global;
 
 /// EggsFS: a filesystem spread over many disks.
 ///
-/// `eggsctl up` runs a whole cluster in one process. The other commands use that cluster, or the one that --shuckle (or
-/// EGGS_SHUCKLE) names. Paths in the cluster are absolute.
+/// `eggsctl up` runs a whole cluster in one process. The other commands use that cluster, or the one that
+/// --shuckle (or EGGS_SHUCKLE) names. Paths in the cluster are absolute.
 #[derive(Debug, Parser)]
 #[command(
     name = "eggsctl",
@@ -37,8 +37,9 @@ pub struct Cli {
     pub command: Command,
 }
 
-/// Parses the arguments, and exits after help or wrong usage. `mount` and `up` also take settings from a file and from variables.
-/// An error in those comes with the name of its command.
+/// Parses the arguments, and exits after printing help or a usage error. `mount` and `up` also read settings
+/// from a file and from environment variables. An error in those settings is returned with the name of its
+/// command.
 pub fn parse(mut arguments: Vec<OsString>) -> Result<Cli, (&'static str, ConfigError)> {
     let cli = short_help::try_parse(&arguments).unwrap_or_else(|error| error.exit());
     let (name, prefix) = match &cli.command {
@@ -65,7 +66,7 @@ pub fn parse(mut arguments: Vec<OsString>) -> Result<Cli, (&'static str, ConfigE
 }
 
 macro_rules! commands {
-    ($($heading:literal { $($(#[$doc:meta])* $variant:ident($module:ident) = $name:literal;)* })*) => {
+    ($($heading:literal { $($(#[$doc:meta])* $variant:ident($module :ident) = $name:literal;)* })*) => {
         /// The headings of `eggsctl -h`, each with the names of its commands.
         const HEADINGS: &[(&str, &[&str])] = &[$(($heading, &[$($name),*]),)*];
 
@@ -76,13 +77,13 @@ macro_rules! commands {
         }
 
         impl Command {
-            /// The name its messages start with.
+            /// Returns the command's name, which prefixes its messages.
             pub fn name(&self) -> &'static str {
                 match self { $($(Command::$variant(_) => $name,)*)* }
             }
 
-            /// Returns a trait object: a future that may be any of the commands would have the code of all of them wherever it is
-            /// polled or dropped.
+            /// Runs the command. The future is a trait object, because a future that could be any command
+            /// would duplicate the code of all commands wherever it is polled or dropped.
             pub fn run(self, context: &Context) -> LocalBoxFuture<'_, Outcome> {
                 match self { $($(Command::$variant(command) => Box::pin(command.run(context)),)*)* }
             }
@@ -92,105 +93,106 @@ macro_rules! commands {
 
 commands! {
     "Start" {
-        Up(up) = "up";
-        Down(down) = "down";
-        Status(status) = "status";
-        Doctor(doctor) = "doctor";
-        Dashboard(dashboard) = "dashboard";
-        Login(login) = "login";
-        Logout(logout) = "logout";
-        Whoami(whoami) = "whoami";
+        Up(up ) = "up";
+        Down(down ) = "down";
+        Status(status ) = "status";
+        Doctor(doctor ) = "doctor";
+        Dashboard(dashboard ) = "dashboard";
+        Login(login ) = "login";
+        Logout(logout ) = "logout";
+        Whoami(whoami ) = "whoami";
     }
     "Files" {
-        Ls(ls) = "ls";
-        Tree(tree) = "tree";
-        Find(find) = "find";
-        Stat(stat) = "stat";
-        Cat(cat) = "cat";
-        Put(put) = "put";
-        Get(get) = "get";
-        Sync(sync) = "sync";
-        Cp(cp) = "cp";
-        Mv(mv) = "mv";
-        Rm(rm) = "rm";
-        Mkdir(mkdir) = "mkdir";
-        Rmdir(rmdir) = "rmdir";
-        Ln(ln) = "ln";
-        Readlink(readlink) = "readlink";
-        Chmod(chmod) = "chmod";
-        Chown(chown) = "chown";
-        Touch(touch) = "touch";
-        Publish(publish) = "publish";
-        Checksum(checksum) = "checksum";
+        Ls(ls ) = "ls";
+        Tree(tree ) = "tree";
+        Find(find ) = "find";
+        Stat(stat ) = "stat";
+        Cat(cat ) = "cat";
+        Put(put ) = "put";
+        Get(get ) = "get";
+        Sync(sync ) = "sync";
+        Cp(cp ) = "cp";
+        Mv(mv ) = "mv";
+        Rm(rm ) = "rm";
+        Mkdir(mkdir ) = "mkdir";
+        Rmdir(rmdir ) = "rmdir";
+        Ln(ln ) = "ln";
+        Readlink(readlink ) = "readlink";
+        Chmod(chmod ) = "chmod";
+        Chown(chown ) = "chown";
+        Touch(touch ) = "touch";
+        Publish(publish ) = "publish";
+        Checksum(checksum ) = "checksum";
     }
     "History" {
-        Log(log) = "log";
-        Diff(diff) = "diff";
-        Watch(watch) = "watch";
-        Undelete(undelete) = "undelete";
-        Snapshot(snapshot) = "snapshot";
-        ObjectLock(object_lock) = "object-lock";
-        Purge(purge) = "purge";
-        Gc(gc) = "gc";
+        Log(log ) = "log";
+        Diff(diff ) = "diff";
+        Watch(watch ) = "watch";
+        Undelete(undelete ) = "undelete";
+        Snapshot(snapshot ) = "snapshot";
+        ObjectLock(object_lock ) = "object-lock";
+        Purge(purge ) = "purge";
+        Gc(gc ) = "gc";
     }
     "Space" {
-        Df(df) = "df";
-        Du(du) = "du";
-        Quota(quota) = "quota";
-        Policy(policy) = "policy";
-        Restripe(restripe) = "restripe";
+        Df(df ) = "df";
+        Du(du ) = "du";
+        Quota(quota ) = "quota";
+        Policy(policy ) = "policy";
+        Restripe(restripe ) = "restripe";
     }
     "Mounts and programs" {
-        Mount(mount) = "mount";
-        Umount(umount) = "umount";
-        Mounts(mounts) = "mounts";
-        Cache(cache) = "cache";
-        S3(s3) = "s3";
-        Export(export) = "export";
-        Lock(lock) = "lock";
-        Key(key) = "key";
-        Chaos(chaos) = "chaos";
+        Mount(mount ) = "mount";
+        Umount(umount ) = "umount";
+        Mounts(mounts ) = "mounts";
+        Cache(cache ) = "cache";
+        S3(s3 ) = "s3";
+        Export(export ) = "export";
+        Lock(lock ) = "lock";
+        Key(key ) = "key";
+        Chaos(chaos ) = "chaos";
     }
     "Access" {
-        User(user) = "user";
-        Group(group) = "group";
-        Grant(grant) = "grant";
-        Revoke(revoke) = "revoke";
-        Grants(grants) = "grants";
-        Share(share) = "share";
-        Close(close) = "close";
+        User(user ) = "user";
+        Group(group ) = "group";
+        Grant(grant ) = "grant";
+        Revoke(revoke ) = "revoke";
+        Grants(grants ) = "grants";
+        Share(share ) = "share";
+        Close(close ) = "close";
     }
     "Cluster" {
-        Host(host) = "host";
-        Disk(disk) = "disk";
-        Drain(host) = "drain";
-        Shard(shard) = "shard";
-        Repairs(repairs) = "repairs";
-        Scrub(scrub) = "scrub";
-        Backup(backup) = "backup";
-        Restore(restore) = "restore";
-        Recover(recover) = "recover";
+        Host(host ) = "host";
+        Disk(disk ) = "disk";
+        Drain(host ) = "drain";
+        Shard(shard ) = "shard";
+        Repairs(repairs ) = "repairs";
+        Scrub(scrub ) = "scrub";
+        Backup(backup ) = "backup";
+        Restore(restore ) = "restore";
+        Recover(recover ) = "recover";
     }
     "Diagnose" {
-        Top(top) = "top";
-        Events(events) = "events";
-        Verify(verify) = "verify";
-        Why(why) = "why";
-        Fsck(fsck) = "fsck";
-        Txn(txn) = "txn";
-        Bench(bench) = "bench";
+        Top(top ) = "top";
+        Events(events ) = "events";
+        Verify(verify ) = "verify";
+        Why(why ) = "why";
+        Fsck(fsck ) = "fsck";
+        Txn(txn ) = "txn";
+        Bench(bench ) = "bench";
     }
     "Other" {
         #[command(hide = true)]
-        Complete(complete) = "complete";
-        Completions(completions) = "completions";
-        Man(man) = "man";
-        CreateTestFile(create_test_file) = "create-test-file";
+        Complete(complete ) = "complete";
+        Completions(completions ) = "completions";
+        Man(man ) = "man";
+        CreateTestFile(create_test_file ) = "create-test-file";
     }
 }
 
 impl Command {
-    /// These drain on a signal by themselves, and say where their logs go. Every other command is simply dropped.
+    /// Returns whether this is a long-running service. Services shut down gracefully on a signal and set up
+    /// their own logging. Every other command is simply dropped on a signal.
     pub fn is_service(&self) -> bool {
         matches!(self, Command::Up(_) | Command::Mount(_) | Command::Chaos(_))
             || matches!(self, Command::Cache(cache) if cache.serves())

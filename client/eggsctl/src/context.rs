@@ -1,4 +1,4 @@
-//! What a running command has at hand: the cluster, standard output, its own name.
+//! State shared by a running command: the cluster connection, standard output and the command's name.
 
 use std::fmt;
 use std::fs::File;
@@ -22,22 +22,24 @@ use crate::global::{Global, SecretArgs, data_directory};
 use crate::output::Out;
 use crate::printer::Printer;
 
-/// A cluster that has not answered for this long is worth a message.
+/// Time without a reply from the cluster after which a waiting message is printed.
 const FIRST_WORD: Duration = Duration::from_millis(700);
-/// Connecting takes a second or two longer if one of several hosts does not answer.
+/// Delay of the waiting message if there are several addresses. Connecting takes a second or two longer if
+/// one of several hosts is unresponsive.
 const FIRST_WORD_OF_SEVERAL: Duration = Duration::from_secs(3);
 
-/// One per process.
+/// State of the running command. Each process has one.
 #[derive(Debug)]
 pub struct Context {
     pub out: Arc<Out>,
     pub global: Global,
-    /// Builds the description of all commands, for those that complete or document them.
+    /// Builds the clap description of all commands, for shell completion and manual pages.
     pub command_line: fn() -> clap::Command,
     client: OnceLock<Client>,
     cache: OnceLock<Cache>,
     peers: OnceLock<Option<PeerSettings>>,
-    /// Where a command that changes the cluster has looked for the cluster's secret, without finding it.
+    /// The path at which a command that changes the cluster looked for the cluster's secret without finding
+    /// it.
     no_secret: OnceLock<PathBuf>,
 }
 
@@ -48,17 +50,17 @@ impl Context {
         Context { out, global, command_line, client, cache, peers, no_secret }
     }
 
-    /// Names another cache than the usual one. Call this before [`Context::client`].
+    /// Uses `cache` instead of the default cache. Call this before [`CommandContext::client`].
     pub fn use_cache(&self, cache: Cache) {
         let _ = self.cache.set(cache);
     }
 
-    /// The same for the settings about peers.
+    /// Uses these peer settings instead of the defaults. Call this before `CommandContext::client`.
     pub fn use_peers(&self, peers: &PeerArgs) {
         let _ = self.peers.set(peers.settings());
     }
 
-    /// Connects at the first call.
+    /// Returns the client, connecting on the first call.
     pub async fn client(&self) -> Outcome<&Client> {
         if let Some(client) = self.client.get() {
             return Ok(client);
@@ -72,7 +74,8 @@ impl Context {
         Ok(client)
     }
 
-    /// A client whose reads all go to the cluster. For commands that have not called [`Context::client`].
+    /// Returns a client that bypasses the cache, so that all reads go to the cluster. Only for commands that
+    /// have not called [`CommandContext::client`].
     pub async fn client_without_cache(&self) -> Outcome<&Client> {
         let connected = self.connect_as_user().await?;
         let program = Program::Named(format!("eggsctl {}", self.out.command));
@@ -80,12 +83,13 @@ impl Context {
         Ok(self.client.get_or_init(|| connected))
     }
 
-    /// The operations on trees. What they refuse is printed.
+    /// Returns the tree operations, set up to print the errors for entries that they reject.
     pub async fn trees(&self) -> Outcome<Trees> {
         Ok(self.printing(self.client().await?, |_, _| Ok(())))
     }
 
-    /// The same, and `print` gets all their events.
+    /// Returns tree operations on `client` that print the errors for rejected entries, and pass all their
+    /// events to `print`.
     pub fn printing(
         &self,
         client: &Client,
@@ -94,14 +98,15 @@ impl Context {
         Trees::new(client).observer(Printer::new(&self.out, "", print))
     }
 
-    /// A client that sends the cluster's secret where it is needed, if the secret is found here. For commands that have not
-    /// called [`Context::client`].
+    /// Returns a client that sends the cluster's secret where it is needed, if the secret is found on this
+    /// host. Only for commands that have not called [`CommandContext::client`].
     pub async fn admin(&self, secret: &SecretArgs) -> Outcome<&Client> {
         let client = self.new_admin(secret).await?;
         Ok(self.client.get_or_init(|| client))
     }
 
-    /// The same, for a command that already has a client, which does not know the secret.
+    /// Returns a new client that sends the cluster's secret, if the secret is found on this host. Use this
+    /// instead of `admin` if the command already has a client without the secret.
     pub async fn new_admin(&self, secret: &SecretArgs) -> Outcome<Client> {
         if let Some(path) = &secret.secret_file {
             return self.connect_with_secret(path).await;
@@ -113,7 +118,8 @@ impl Context {
         let Some(path) = self.find_secret(&client).await? else { return Ok(client) };
         let secret = eggs_embedded::load_secret(&path).map_err(|error| Failure::refused("", error))?;
         match self.connect(Some(secret)).await {
-            // A secret that was copied into the directory has nothing beside it that names its cluster.
+            // The secret belongs to another cluster. That could not be detected earlier, because a secret
+            // that was copied into the directory has no file beside it that names its cluster.
             Err(error) if error.refusal() == Some(Refusal::PermissionDenied) => {
                 let _ = self.no_secret.set(path);
                 Ok(client)
@@ -122,7 +128,8 @@ impl Context {
         }
     }
 
-    /// For what needs the secret in a closed cluster, too. It is found if `up` runs the cluster here.
+    /// Returns a client for operations that need the secret even in a closed cluster. The secret is found
+    /// automatically if `up` runs the cluster on this host.
     pub async fn daemon(&self, secret: &SecretArgs) -> Outcome<Client> {
         let client = self.new_admin(secret).await?;
         let data = eggs_embedded::data_of(client.cluster_id(), &client.cluster_map().await?);
@@ -132,8 +139,10 @@ impl Context {
         }
     }
 
-    /// The secret that `up` has made: in the data directory of this cluster if `up` runs it here, else in the
-    /// default one, unless that holds another cluster. A closed cluster knows who asks, and decides by that.
+    /// Finds the secret that `up` has created. Looks in this cluster's data directory if `up` runs it on this
+    /// host, and otherwise in the default data directory, unless that holds another cluster.
+    ///
+    /// Returns `None` for a closed cluster, which authorizes requests by the caller's identity.
     async fn find_secret(&self, client: &Client) -> Outcome<Option<PathBuf>> {
         let map = client.cluster_map().await?;
         if is_closed(&map) {
@@ -149,7 +158,7 @@ impl Context {
         let path = data.join("secret");
         let stored = eggs_daemon::DataDirectory::peek(&data, "embedded").ok().flatten();
         let is_foreign = stored.is_some_and(|cluster| cluster != client.cluster_id());
-        // Another user may run the cluster on this host.
+        // The file may be unreadable, because another user may run the cluster on this host.
         if !is_foreign && File::open(&path).is_ok() {
             return Ok(Some(path));
         }
@@ -157,9 +166,12 @@ impl Context {
         Ok(None)
     }
 
-    /// Connects by the login of this user, and then as nobody else, also if the cluster refuses it. Without a login, connects as the local
-    /// user that runs the cluster. A closed cluster also lets in whoever has its secret. If that is named, it is better than being the
-    /// local user, whom only this host knows.
+    /// Connects with this user's login, and does not fall back to another identity even if the cluster
+    /// rejects the login.
+    ///
+    /// Without a login, connects as the local user that runs the cluster. A closed cluster also accepts its
+    /// secret. If `EGGS_SECRET_FILE` names the secret, it is preferred over the local user, which only this
+    /// host recognizes.
     async fn connect_as_user(&self) -> Outcome<Client> {
         let has_login = !matches!(Login::find_for(&self.global.shuckle()), Ok(None));
         let connected = self.connect(None).await;
@@ -170,7 +182,7 @@ impl Context {
             };
         let named = std::env::var_os("EGGS_SECRET_FILE").filter(|_| !is_enough).map(PathBuf::from);
         match named.filter(|path| eggs_daemon::Secret::load(path).is_ok()) {
-            // The secret may be that of another cluster.
+            // The secret may belong to another cluster, so fall back to the first connection.
             Some(path) => {
                 let with_secret = self.connect_with_secret(&path).await;
                 with_secret.or_else(|refused| connected.map_err(|_| refused))
@@ -194,7 +206,8 @@ impl Context {
         Ok(client)
     }
 
-    /// Connects to a cluster. If that takes long, a line on standard error says what the command waits for. `timeout`: how long it tries.
+    /// Awaits `connecting`. If that takes long, prints a line on standard error that says what the command is
+    /// waiting for. `timeout` is how long the connection attempt lasts, for the message.
     pub async fn patiently<T>(
         &self,
         shuckle: &[String],
@@ -213,7 +226,7 @@ impl Context {
         }
     }
 
-    /// Continues the waiting message with the next step for a cluster whose address may have changed.
+    /// Returns advice to append to the waiting message if the cluster's address may have changed.
     fn new_address_advice(&self, shuckle: &[String]) -> Option<String> {
         if let Some(command) = eggs_setup::readdress_command(shuckle) {
             return Some(format!(
@@ -227,7 +240,7 @@ impl Context {
             .then(|| format!("; if it has a new address, run: eggsctl login --shuckle HOST:PORT < {file}"))
     }
 
-    /// Said when there is no answer yet.
+    /// Returns the message that is printed while the cluster has not replied yet.
     async fn waiting_message(shuckle: &[String], timeout: Duration) -> String {
         let here =
             |address: &String| ["127.", "localhost:", "[::1]:"].iter().any(|here| address.starts_with(here));
@@ -243,7 +256,7 @@ impl Context {
         format!("no cluster answers at {shuckle} yet, trying for {seconds} s{advice}")
     }
 
-    /// Says what a command that changes the cluster lacked, if it was refused.
+    /// Prints a hint about the missing secret if the cluster denied permission for a command that changes it.
     pub fn explain_refusal(&self) {
         if let Some(path) = self.no_secret.get().filter(|_| was_denied()) {
             self.out.remark(format_args!(
@@ -253,7 +266,7 @@ impl Context {
         }
     }
 
-    /// Lets the library finish what it does in the background.
+    /// Waits up to `patience` for the client to finish its background work.
     pub async fn close(&self, patience: Duration) {
         if let Some(client) = self.client.get()
             && tokio::time::timeout(patience, client.close()).await.is_err()
@@ -262,7 +275,7 @@ impl Context {
         }
     }
 
-    /// Gives up unfinished files, also of tasks that have not ended yet, so that their space is free.
+    /// Discards unfinished files to free their space, including the files of tasks that are still running.
     pub async fn give_up(&self, patience: Duration) {
         let Some(client) = self.client.get() else { return };
         let giving_up = async {
@@ -275,15 +288,15 @@ impl Context {
     }
 }
 
-/// The library's error with the path that was typed.
+/// Converts a client error into a failure about `subject`, the path that the user typed.
 pub fn failure(subject: impl fmt::Display, error: ClientError) -> Failure {
     eggs_trees::Error::of(subject, error).into()
 }
 
-/// As [`failure`], for a lock or key. If its directory is missing, the failure names that directory.
+/// Like [`failure`], for a lock or key. If the parent directory is missing, the failure names that directory.
 pub async fn failure_in_directory(client: &Client, path: &ClusterPath, error: ClientError) -> Failure {
     let directory = path.parent();
-    // A lock is also not found behind a dangling link.
+    // Check the directory itself, because a lock behind a dangling symbolic link also fails with "not found".
     if error.is_not_found()
         && let Err(missing) = client.directory(&directory).await
         && missing.is_not_found()
@@ -293,7 +306,7 @@ pub async fn failure_in_directory(client: &Client, path: &ClusterPath, error: Cl
     failure(path, error)
 }
 
-/// Begins a new entry of this user, which inherits from its directory.
+/// Starts building a new entry that is owned by this user and inherits from its directory.
 pub fn own_entry<'a>(client: &'a Client, path: &ClusterPath) -> NewEntry<'a> {
     let own = client.own_attributes(0);
     client.make(path).owner(own.uid, own.gid).inherit()
@@ -301,7 +314,8 @@ pub fn own_entry<'a>(client: &'a Client, path: &ClusterPath) -> NewEntry<'a> {
 
 /// Returns whether a process listens at one of these local addresses.
 async fn is_any_listening(addresses: &[String]) -> bool {
-    /// The local kernel refuses a closed port immediately. A connection takes longer only if the listener's queue is full.
+    /// Timeout of the probe. The local kernel refuses a closed port immediately, and a connection takes
+    /// longer only if the listener's queue is full.
     const REFUSAL_MAX: Duration = Duration::from_millis(100);
 
     for address in addresses {

@@ -1,11 +1,12 @@
-//! What `put`, `get`, `cp` and `sync` print about their copies.
+//! Messages that `put`, `get`, `cp` and `sync` print about their copies.
 
 use eggs_trees::{Copied, Event, Failed, NotKept};
 
 use crate::failure::{Failure, Outcome};
 use crate::output::{Out, complain, count, size};
 
-/// Prints an event of a copy. `flags` must be added to the command to continue it, as in " with -T".
+/// Prints an event of a copy. `flags` names the options that must be added to the command to resume it, as in
+/// " with -T".
 pub fn print_event(command: &str, event: Event<'_>, flags: &str) {
     let (path, words) = match event {
         Event::Skipped(why) => return Failure::from(why.clone()).print(command),
@@ -36,11 +37,13 @@ pub fn print_event(command: &str, event: Event<'_>, flags: &str) {
         }
         _ => return,
     };
-    // Unlike failures, these are also printed after a signal: they may say how to continue.
+    // Unlike failures, these messages are also printed after a signal, because they may explain how to
+    // resume.
     Failure::refused(path, words).line(command).inspect(|line| complain(line));
 }
 
-/// Prints what was overwritten without being named, and which attributes the copies lack. Neither is a failure.
+/// Prints how many files were overwritten without being listed, and which attributes were not preserved.
+/// Neither is a failure.
 pub fn print_remarks(out: &Out, copied: &Copied) {
     let files = |files| count(files, "file", "files");
     if copied.overwritten_same > 0 {
@@ -55,7 +58,7 @@ pub fn print_remarks(out: &Out, copied: &Copied) {
     }
 }
 
-/// What copies lack, each with the number of these copies.
+/// Returns each kind of attribute that was not preserved, with the number of affected copies.
 fn kinds(not_kept: NotKept) -> impl Iterator<Item = (&'static str, u64)> {
     let all = [
         ("the hard links", not_kept.hard_links),
@@ -67,7 +70,7 @@ fn kinds(not_kept: NotKept) -> impl Iterator<Item = (&'static str, u64)> {
     all.into_iter().filter(|(_, number)| *number > 0)
 }
 
-/// Ends a command with the result of its copy.
+/// Prints the remarks about a copy, and converts its result into the command's outcome.
 pub fn finish(out: &Out, result: Result<Copied, Failed<Copied>>) -> Outcome {
     print_remarks(out, result.as_ref().unwrap_or_else(|failed| failed.summary()));
     Ok(result.map(drop)?)

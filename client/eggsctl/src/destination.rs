@@ -1,4 +1,5 @@
-//! The last operand of `mv`, `cp` and the like: the sources become it, or go into it.
+//! Handles the last operand of `mv`, `cp` and similar commands, which is either the new name of the source or
+//! the directory that receives the sources.
 
 use eggs_client::{Client, Refusal};
 use eggs_trees::ClusterPath;
@@ -6,7 +7,7 @@ use eggs_trees::ClusterPath;
 use crate::context::failure;
 use crate::failure::{Failure, Outcome};
 
-/// The last path is the destination.
+/// Splits `paths` into the sources and the destination, which is the last path.
 pub fn split<P>(paths: &[P]) -> Outcome<(&[P], &P)> {
     match paths.split_last() {
         Some((destination, sources)) if !sources.is_empty() => Ok((sources, destination)),
@@ -14,7 +15,7 @@ pub fn split<P>(paths: &[P]) -> Outcome<(&[P], &P)> {
     }
 }
 
-/// `source`'s name in the directory `destination`.
+/// Returns the path that `source` gets in the directory `destination`.
 pub fn inside(source: &ClusterPath, destination: &ClusterPath) -> Outcome<ClusterPath> {
     match source.name() {
         Some(name) => Ok(destination.join(name)),
@@ -22,7 +23,7 @@ pub fn inside(source: &ClusterPath, destination: &ClusterPath) -> Outcome<Cluste
     }
 }
 
-/// Whether sources go *into* the destination, rather than become it.
+/// Returns whether the sources go *into* the destination directory, rather than take the destination's name.
 pub async fn into_directory(
     client: &Client,
     sources: usize,

@@ -1,4 +1,4 @@
-//! What `diff` and `watch` print of a difference.
+//! Output format of a difference, shared by `diff` and `watch`.
 
 use eggs_trees::{Change, Difference};
 use serde::Serialize;

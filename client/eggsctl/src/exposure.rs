@@ -1,4 +1,5 @@
-//! Says when a command has brought files under `expire`, or before the holders of links. A failure here fails no command.
+//! Prints a note when a command has placed files under an `expire` policy, or made them visible through share
+//! links. Errors here never fail the command.
 
 use eggs_client::Client;
 use eggs_client::internal::{Exposure, Internal};
@@ -10,7 +11,7 @@ pub async fn of(client: &Client, path: &ClusterPath) -> Exposure {
     Internal(client).exposure(path.as_bytes()).await
 }
 
-/// Notes what is new for the files at `path`, which had the exposure `before`.
+/// Prints a note for each new exposure of the files at `path`, compared with their earlier exposure `before`.
 pub async fn note(out: &Out, client: &Client, path: &ClusterPath, before: &Exposure) {
     for note in Internal(client).exposure_notes(path.as_bytes(), before).await {
         out.remark(format_args!("note: {path}: {note}"));

@@ -1,6 +1,6 @@
-//! Why a command failed, and the exit code for each reason.
+//! Reasons why a command fails, and the exit code for each reason.
 //!
-//! A message is one line: `eggsctl: COMMAND: SUBJECT: REASON`, the reason in POSIX words.
+//! A message is one line: `eggsctl: COMMAND: SUBJECT: REASON`, with the reason in POSIX wording.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,19 +15,19 @@ use parking_lot::Mutex;
 
 use crate::in_mount::InMount;
 
-/// Everything went as asked.
+/// Exit code for success.
 pub const DONE: u8 = 0;
-/// The cluster, the local system or a check said no.
+/// Exit code when the cluster or the local system rejected the operation, or a check failed.
 pub const REFUSED: u8 = 1;
-/// The command line makes no sense (clap uses the same code).
+/// Exit code for an invalid command line (clap uses the same code).
 pub const USAGE: u8 = 2;
-/// No cluster answered.
+/// Exit code when the cluster is unreachable.
 pub const UNREACHABLE: u8 = 3;
 
-/// The cluster has refused something for lack of space.
+/// Set once the cluster has rejected a request for lack of space.
 static IS_CLUSTER_FULL: AtomicBool = AtomicBool::new(false);
 
-/// The cluster has refused something because of who asked for it.
+/// Set once the cluster has rejected a request with "permission denied".
 static IS_DENIED: AtomicBool = AtomicBool::new(false);
 
 pub fn is_cluster_full() -> bool {
@@ -38,10 +38,12 @@ pub fn was_denied() -> bool {
     IS_DENIED.load(Relaxed)
 }
 
-/// For paths that were missing at the time of `--at`: what to print instead of "no such file or directory".
+/// Messages to print instead of "no such file or directory" for paths that did not exist yet at the time of
+/// `--at`, keyed by path.
 static CREATED_LATER: Mutex<BTreeMap<String, String>> = Mutex::new(BTreeMap::new());
 
-/// `later` is about `path`, or a directory above it. The library may name either.
+/// Records a better "not found" message for a path that did not exist yet at the time `asked`. `later`
+/// describes `path` or one of its ancestors. The library's error may name either, so both are recorded.
 pub fn note_created_later(path: &ClusterPath, later: &CreatedLater, asked: Time) {
     let missing = &later.path;
     let how = if later.was_moved { "moved here" } else { "created" };
@@ -51,34 +53,34 @@ pub fn note_created_later(path: &ClusterPath, later: &CreatedLater, asked: Time)
     CREATED_LATER.lock().extend([path, missing].map(|subject| (subject.to_string(), words.clone())));
 }
 
-/// A signal has ended the command.
+/// Set once a signal has interrupted the command.
 static INTERRUPTED: AtomicBool = AtomicBool::new(false);
 
-/// From now on failures are not printed: they come from tasks that the signal has cut short.
+/// Suppresses all further failure messages, because they come from tasks that the signal has cancelled.
 pub fn stop_printing() {
     INTERRUPTED.store(true, Relaxed);
 }
 
-/// The end of a command that failed.
+/// The reason why a command failed.
 #[derive(Debug, Clone)]
 pub enum Failure {
-    /// `subject` is the path (or address, or disk) that was refused.
+    /// The operation was rejected. `subject` is the path, address or disk concerned.
     Refused { subject: String, reason: String },
-    /// What was typed contradicts itself.
+    /// The command line is invalid or contradicts itself.
     Usage(String),
-    /// What was tried, and for how long.
+    /// The cluster is unreachable. The message says what was tried, and for how long.
     Unreachable(String),
-    /// Everything that failed has been printed already.
+    /// All errors have already been printed.
     Reported,
-    /// Another process of ours has printed why, and ended with this code.
+    /// A child process has printed the reason, and exited with this code.
     Ended(u8),
-    /// The reader of standard output has ended (`| head`), which is no failure.
+    /// The reader of standard output has exited (`| head`), which counts as success.
     OutputClosed,
-    /// Why else standard output could not be written.
+    /// Writing to standard output failed for a reason other than a closed pipe.
     OutputFailed(String),
 }
 
-/// What commands return.
+/// The result type of commands.
 pub type Outcome<T = ()> = Result<T, Failure>;
 
 impl Failure {
@@ -86,12 +88,12 @@ impl Failure {
         Failure::Refused { subject: subject.to_string(), reason: reason.to_string() }
     }
 
-    /// A local file or directory that could not be read or written.
+    /// Creates a failure for a local file or directory that could not be read or written.
     pub fn io(subject: impl fmt::Display, error: &io::Error) -> Failure {
         Failure::refused(subject, posix_words(error))
     }
 
-    /// Standard output could not be written.
+    /// Creates a failure for an error in writing to standard output.
     pub fn output(error: &io::Error) -> Failure {
         if error.kind() == io::ErrorKind::BrokenPipe {
             Failure::OutputClosed
@@ -115,7 +117,7 @@ impl Failure {
         !matches!(self, Failure::Refused { .. } | Failure::Reported)
     }
 
-    /// Why, in words of one line, without the subject; empty when there is nothing to say.
+    /// Returns the reason as one line, without the subject. Empty if there is nothing to print.
     pub fn reason(&self) -> String {
         match self {
             Failure::Refused { reason: words, .. }
@@ -126,7 +128,7 @@ impl Failure {
         }
     }
 
-    /// The line for standard error; `None` when there is nothing to say.
+    /// Returns the line for standard error, or `None` if there is nothing to print.
     pub fn line(&self, command: &str) -> Option<String> {
         match self {
             Failure::Reported | Failure::Ended(_) | Failure::OutputClosed => None,
@@ -137,7 +139,7 @@ impl Failure {
         }
     }
 
-    /// Prints the line, when there is one and the command was not interrupted.
+    /// Prints the failure's line, unless it has none or the command was interrupted.
     pub fn print(&self, command: &str) {
         if let Some(line) = self.line(command).filter(|_| !INTERRUPTED.load(Relaxed)) {
             crate::stderr::complain(&line);
@@ -173,7 +175,7 @@ impl From<eggs_trees::Error> for Failure {
     }
 }
 
-/// For an error that is about no path.
+/// Converts an error that does not concern a particular path.
 impl From<ClientError> for Failure {
     fn from(error: ClientError) -> Failure {
         eggs_trees::Error::of("", error).into()
@@ -196,7 +198,7 @@ impl<S> From<Failed<S>> for Failure {
     }
 }
 
-/// The library's hint, in terms of commands and flags.
+/// Translates a hint from the library into advice that names commands and flags.
 fn advice(hint: &Hint) -> Option<&'static str> {
     Some(match hint {
         Hint::RemoveRecursively => "-r removes directories",
@@ -235,7 +237,7 @@ fn advice(hint: &Hint) -> Option<&'static str> {
     })
 }
 
-/// Keeps a message on one line, and free of control characters from names.
+/// Escapes control characters, which may come from file names, so that a message stays on one line.
 fn one_line(text: &str) -> String {
     let shown = |c: char| if c.is_control() { c.escape_default().to_string() } else { c.to_string() };
     text.chars().map(shown).collect()

@@ -1,4 +1,5 @@
-//! The options that say which cluster to use and how: those of every command, and the cluster's secret.
+//! Options that select the cluster and how to use it: the global options of every command, and the cluster's
+//! secret.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -11,15 +12,15 @@ use eggs_trees::times;
 use crate::failure::{Failure, Outcome};
 use crate::output::Color;
 
-/// [`eggs_embedded::default_data`], for the help.
+/// Description of [`eggs_embedded::default_data`] for help texts.
 pub const DEFAULT_DATA: &str = "$XDG_DATA_HOME/eggsfs, else ~/.local/share/eggsfs";
 
 /// Options of every command.
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Options of every command")]
 pub struct Global {
-    /// Address of shuckle, the registry of the cluster. Separate several addresses by commas; one that answers is
-    /// enough [default: those of the login, else 127.0.0.1:5000]
+    /// Address of shuckle, the registry of the cluster. Separate several addresses by commas; one reachable
+    /// address is enough [default: those of the login, else 127.0.0.1:5000]
     #[arg(
         long = "shuckle",
         global = true,
@@ -30,8 +31,8 @@ pub struct Global {
     )]
     typed_shuckle: Vec<String>,
 
-    /// How long to try before the cluster counts as unreachable, as in 30s, 500ms or 2m [default: 30s]. Commands that
-    /// wait for something wait for at most this time [default: no limit]
+    /// How long to try before the cluster counts as unreachable, as in 30s, 500ms or 2m [default: 30s].
+    /// Commands that wait for something wait for at most this time [default: no limit]
     #[arg(long = "timeout", global = true, env = "EGGS_TIMEOUT", value_name = "TIME", value_parser = times::typed_duration)]
     pub typed_timeout: Option<Duration>,
 
@@ -50,12 +51,13 @@ impl Global {
         Some(&self.typed_shuckle[..]).filter(|addresses| !addresses.is_empty())
     }
 
-    /// The addresses of the registry: those that were named, else those of this user's login.
+    /// Returns the registry's addresses: the explicitly given addresses, else the addresses in this user's
+    /// login.
     pub fn shuckle(&self) -> Vec<String> {
         if let Some(named) = self.named() {
             return named.to_vec();
         }
-        // If the login cannot be read, connecting says why.
+        // Ignore an unreadable login here. Connecting reports the error.
         let login = Login::find().ok().flatten().filter(|login| !login.addresses.is_empty());
         login.map_or_else(
             || vec![eggs_client::DEFAULT_SHUCKLE.to_owned()],
@@ -63,14 +65,14 @@ impl Global {
         )
     }
 
-    /// How long one operation is tried.
+    /// Returns how long a single operation is retried.
     pub fn timeout(&self) -> Duration {
         self.typed_timeout.unwrap_or(eggs_client::DEFAULT_TIMEOUT)
     }
 
     /// How long to wait for work that the cluster does in the background.
     pub fn wait_timeout(&self) -> Duration {
-        /// In effect without end.
+        /// Ten years, which is effectively no limit.
         const NO_END: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
         self.typed_timeout.unwrap_or(NO_END)
     }
@@ -94,7 +96,7 @@ pub struct SecretArgs {
     pub secret_file: Option<PathBuf>,
 }
 
-/// The absolute path of the data directory of `up`: the one that was typed, else that of this user.
+/// Returns the absolute path of the data directory of `up`: the typed path, else this user's default.
 pub fn data_directory(typed: Option<&Path>) -> Outcome<PathBuf> {
     let path = typed.map_or_else(eggs_embedded::default_data, Path::to_owned);
     std::path::absolute(path).map_err(|error| Failure::io("data directory", &error))

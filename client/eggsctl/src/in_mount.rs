@@ -1,4 +1,5 @@
-//! Paths in mounts. Commands take paths of the cluster, but people also type those under which their other programs see the files.
+//! Maps local paths in mounts to cluster paths. Commands take cluster paths, but users also type the local
+//! paths under which their other programs see the files.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
@@ -8,33 +9,35 @@ use eggs_mount::{Mounted, split_source};
 use eggs_trees::ClusterPath;
 use eggs_trees::path::IN_CLUSTER;
 
-/// The views of history that a mount adds. Other names in `.eggs` are real.
+/// The virtual history directories that a mount adds. Other names in `.eggs` are real entries.
 const HISTORY: [&str; 3] = [".eggs/at", ".eggs/snapshots", ".eggs/dead"];
 
-/// What a local path stands for.
+/// A local path in a mount, resolved to its path in the cluster.
 #[derive(Debug)]
 pub struct InMount {
     pub path: ClusterPath,
     mountpoint: PathBuf,
-    /// Those that the mount was given for its cluster.
+    /// The cluster addresses that the mount was started with.
     addresses: Vec<String>,
     is_history: bool,
 }
 
 impl InMount {
-    /// `None` also if the path is the same in the cluster.
+    /// Resolves an absolute local path. Returns `None` if it is not in a mount, or if its path in the cluster
+    /// is the same.
     pub fn find(local: &[u8]) -> Option<InMount> {
         InMount::at(Path::new(OsStr::from_bytes(local))).filter(|found| found.path.as_bytes() != local)
     }
 
-    /// Reads only the table of mounts, so a mount that hangs does not stop it.
+    /// Resolves `local` by reading only the mount table, so that a hanging mount cannot block the lookup.
     fn at(local: &Path) -> Option<InMount> {
         let mounted =
             Mounted::over(local).ok()?.filter(|mounted| mounted.is_ours() && !mounted.is_guard())?;
         InMount::of(local, &mounted.mountpoint, &mounted.source, &mounted.root)
     }
 
-    /// Begins in the working directory. `None` if the path is marked as one in the cluster.
+    /// Resolves a path relative to the working directory. Returns `None` if the path is explicitly marked as
+    /// a cluster path.
     pub fn find_relative(typed: &OsStr) -> Option<InMount> {
         if typed.as_bytes().starts_with(IN_CLUSTER.as_bytes()) {
             return None;
@@ -43,7 +46,8 @@ impl InMount {
         InMount::at(&local)
     }
 
-    /// `root` is `/` except in a bind mount.
+    /// Maps `local` to a cluster path, given the mount that contains it. `root` is `/` except in a bind
+    /// mount.
     fn of(local: &Path, mountpoint: &Path, source: &str, root: &Path) -> Option<InMount> {
         let (addresses, top) = split_source(source.as_bytes());
         let below = local.strip_prefix(mountpoint).ok()?;
@@ -59,7 +63,7 @@ impl InMount {
         })
     }
 
-    /// Whether the mount is of the cluster with these addresses.
+    /// Returns whether the mount belongs to the cluster with these addresses.
     pub fn is_of(&self, shuckle: &[String]) -> bool {
         self.addresses.iter().any(|address| shuckle.contains(address))
     }
@@ -76,7 +80,8 @@ impl InMount {
     }
 }
 
-/// Resolves only the `..` at the beginning. Later ones may follow a symlink, which `working_directory` never has.
+/// Joins `relative` to `working_directory`, resolving only leading `..` components. A later `..` may follow a
+/// symlink, whereas `working_directory` never contains one.
 fn joined(mut working_directory: PathBuf, mut relative: &Path) -> PathBuf {
     while let Ok(rest) = relative.strip_prefix("..") {
         working_directory.pop();

@@ -1,4 +1,4 @@
-//! Signals that end a command.
+//! Handles the signals that terminate a command.
 
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
@@ -12,21 +12,22 @@ use tokio_util::sync::CancellationToken;
 
 use crate::failure::{Failure, Outcome};
 
-/// A reader that takes nothing for this long after a signal stands still.
+/// If a write stays blocked this long after a signal, the reader of the output is considered stalled and the
+/// process exits.
 const HELD_UP_AFTER: Duration = Duration::from_millis(500);
 const LOOKS: u32 = 10;
 
-/// How many threads write to a [`Held`] now.
+/// Number of threads that are currently writing to a [`InterruptibleWriter`].
 static WRITING: AtomicUsize = AtomicUsize::new(0);
 static IS_LEFT_TO_COMMAND: AtomicBool = AtomicBool::new(false);
 
-/// From now on signals do not end the command, which listens for them itself.
+/// Stops signals from terminating the command, which handles them itself from now on.
 pub fn leave_to_command() {
     IS_LEFT_TO_COMMAND.store(true, SeqCst);
 }
 
-/// Awaits work that cleans up after `stop`. The first signal cancels `stop`, and the command ends with the work. A second signal ends it
-/// at once.
+/// Awaits `work`, which cleans up when `stop` is cancelled. The first signal cancels `stop`, and the command
+/// exits when `work` finishes. A second signal ends the command immediately.
 pub async fn stopping<T>(stop: &CancellationToken, work: impl Future<Output = Outcome<T>>) -> Outcome<T> {
     let mut signals = Signals::new().map_err(|error| Failure::io("signals", &error))?;
     leave_to_command();
@@ -43,16 +44,17 @@ pub async fn stopping<T>(stop: &CancellationToken, work: impl Future<Output = Ou
     Err(Failure::Ended(128 + number))
 }
 
-/// Returns the number of the signal that ends this process.
+/// Waits for a signal that terminates this process, and returns its number.
 ///
-/// A reader that stands still may hold up every thread of the runtime. So signals have a thread of their own, which then ends the process.
-/// The cluster gives up unfinished files by itself.
+/// A stalled reader of the output may block every thread of the runtime. Signals are therefore handled on a
+/// dedicated thread, which exits the process in that case. The cluster discards unfinished files by itself.
 pub fn interrupted() -> impl Future<Output = u8> {
     let (heard, hears) = oneshot::channel();
     let (starting, started) = mpsc::channel();
-    // Without this thread there are no handlers, and a signal ends the process at once.
+    // If the thread cannot be spawned, no handlers are installed, and a signal terminates the process
+    // immediately.
     let _ = thread::Builder::new().name("signals".to_owned()).spawn(move || listen(starting, heard));
-    // The command must not begin before the handlers are there.
+    // The command must not start before the handlers are installed.
     let _ = started.recv();
     async move {
         match hears.await {
@@ -68,7 +70,7 @@ fn listen(starting: mpsc::Sender<()>, heard: oneshot::Sender<u8>) {
     if IS_LEFT_TO_COMMAND.load(SeqCst) {
         return;
     }
-    // This comes before the command is dropped, because its tasks may fail while they end.
+    // Stop printing before the command is dropped, because its tasks may fail while they are cancelled.
     crate::failure::stop_printing();
     let _ = heard.send(number);
     let mut held_up = 0;
@@ -109,7 +111,8 @@ impl Signals {
     }
 }
 
-/// An output whose reader may stand still. A signal ends the process also then.
+/// Wraps an output whose reader may stall, so that a signal terminates the process even while a write is
+/// blocked.
 #[derive(Debug)]
 pub struct Held<W>(pub W);
 

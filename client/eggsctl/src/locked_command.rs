@@ -1,7 +1,8 @@
 //! Runs a command for as long as a lock or key is held.
 //!
-//! The command leads a process group of its own, so that it can be ended with all that it has started. This process passes signals on to
-//! that group, and lends it the terminal once it asks for that.
+//! The command leads its own process group, so that it can be terminated together with everything that it has
+//! started. This process forwards signals to that group, and hands it the terminal once it tries to use the
+//! terminal.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
@@ -25,17 +26,20 @@ use crate::failure::{Failure, Outcome};
 
 const PASSED_ON: [Signal; 7] =
     [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM, Signal::USR1, Signal::USR2, Signal::WINCH];
-/// Reads a process group, and kills it if its input ends without a further line: this process was killed then.
+/// Shell script of the watchdog. It reads a process group id, and kills that group if its input ends without
+/// another line, which means that this process was killed.
 const WATCHDOG: &str = r#"read group && ! read ended && kill -s KILL -- "-$group""#;
-/// No signal says that a running job has come to the foreground, so it looks this often while its command waits for the terminal.
+/// Interval for polling whether this job is in the foreground while its command waits for the terminal. No
+/// signal reports that a running job has moved to the foreground.
 const TERMINAL_INTERVAL: Duration = Duration::from_millis(100);
-/// What is not given back in this time is left to expire.
+/// Maximum time to wait for the release of the lock or key. After that it is left to expire.
 const RELEASE_MAX: Duration = Duration::from_secs(10);
-/// The exit codes of shells.
+/// Exit code that shells use for a program that cannot be executed.
 const NOT_RUNNABLE: u8 = 126;
 const NOT_FOUND: u8 = 127;
 
-/// Runs `words`, then gives `guard` back. The outcome is the exit code of the command, unless the guard was lost.
+/// Runs the command `words`, then releases `guard`. The outcome is the exit code of the command, unless the
+/// guard was lost.
 pub async fn run(context: &Context, path: &ClusterPath, guard: Guard, words: &[OsString]) -> Outcome {
     let failed = |error: &io::Error| Failure::io(words[0].display(), error);
     let mut job = Job::start(words, &guard).map_err(|error| not_started(context, &words[0], &error))?;
@@ -57,13 +61,14 @@ pub async fn run(context: &Context, path: &ClusterPath, guard: Guard, words: &[O
     if code == 0 { Ok(()) } else { Err(Failure::Ended(code)) }
 }
 
-/// Prints why a program could not be started, and returns the exit code that a shell has for that.
+/// Prints why a program could not be started, and returns the exit code that a shell would use.
 pub fn not_started(context: &Context, program: &OsStr, error: &io::Error) -> Failure {
     Failure::io(program.display(), error).print(context.out.command);
     Failure::Ended(if error.kind() == io::ErrorKind::NotFound { NOT_FOUND } else { NOT_RUNNABLE })
 }
 
-/// Has the command killed when the thread that starts it ends. That must be the main thread, which lives as long as this process.
+/// Arranges for the command to be killed when the thread that spawns it exits. That must be the main thread,
+/// which lives as long as this process.
 pub fn die_with_parent(command: &mut Command) {
     let parent = getpid();
     let ask_for_signal = move || {
@@ -80,14 +85,15 @@ struct Job {
     signals: SelectAll<LocalBoxStream<'static, Signal>>,
     terminal: Option<File>,
     wants_terminal: bool,
-    /// The command has ended by itself, so what it has left in the background stays.
+    /// Whether the command has exited on its own, in which case the processes that it left in the background
+    /// are not killed.
     is_done: bool,
 }
 
 impl Job {
     fn start(words: &[OsString], guard: &Guard) -> io::Result<Job> {
         let mut signals = SelectAll::new();
-        // What nohup has set must reach the command.
+        // Install no handlers for ignored signals, so that the command inherits what `nohup` has set.
         let passed_on = PASSED_ON.into_iter().filter(|&kind| !is_ignored(kind));
         for kind in passed_on.chain([Signal::CHILD, Signal::TSTP]) {
             let mut heard = signal(SignalKind::from_raw(kind.as_raw()))?;
@@ -104,20 +110,22 @@ impl Job {
         let mut command = Command::new(&words[0]);
         command.args(&words[1..]).env("EGGS_FENCE", guard.number().to_string()).process_group(0);
         command.envs(guard.slot().map(|slot| ("EGGS_SLOT", slot.to_string())));
-        // For the moment until the watchdog knows the group.
+        // Covers the short window until the watchdog knows the process group.
         die_with_parent(&mut command);
         let group = Pid::from_child(&command.spawn()?);
         let terminal = File::open("/dev/tty").ok();
         let mut job = Job { group, watchdog, signals, terminal, wants_terminal: false, is_done: false };
         job.tell_watchdog(group.as_raw_pid())?;
         for kind in [libc::SIGTTIN, libc::SIGTTOU] {
-            // SAFETY: no handler is installed. Renewals must go on while the terminal is lent, and it must be taken back.
+            // SAFETY: no handler is installed. The signals are ignored because renewals must continue while
+            // the command has the terminal, and this process must be able to take the terminal back.
             unsafe { libc::signal(kind, libc::SIG_IGN) };
         }
         Ok(job)
     }
 
-    /// Waits for the exit code of the command. `None`: it was told to end, because the guard was at risk.
+    /// Waits for the command and returns its exit code. Returns `None` if the command was signalled to
+    /// terminate because the guard was at risk.
     async fn supervise(&mut self, guard: &Guard) -> io::Result<Option<u8>> {
         let mut warnings =
             pin!(stream::iter([(guard.at_risk(), Signal::TERM), (guard.lost(), Signal::KILL)]).then(
@@ -145,7 +153,7 @@ impl Job {
         }
     }
 
-    /// Returns the exit code if the command has ended. Continues it if the terminal has stopped it.
+    /// Returns the exit code if the command has exited. Resumes the command if the terminal has stopped it.
     fn look(&mut self) -> io::Result<Option<u8>> {
         while let Some((_, status)) = waitpid(Some(self.group), WaitOptions::NOHANG | WaitOptions::UNTRACED)?
         {
@@ -175,10 +183,10 @@ impl Job {
     }
 
     fn signal(&self, signal: Signal) {
-        // The group may be gone.
+        // The process group may have exited already.
         let _ = kill_process_group(self.group, signal);
         if self.wants_terminal {
-            // It is stopped, and would not act on the signal.
+            // The command is stopped, and would not act on the signal until it is resumed.
             let _ = kill_process_group(self.group, Signal::CONT);
         }
     }
@@ -196,7 +204,8 @@ impl Drop for Job {
         if let Some(own) = own_group()
             && self.pass_terminal(self.group, own)
         {
-            // Other programs of a pipeline may have asked for the terminal meanwhile.
+            // Resume other programs in the pipeline, which may have been stopped meanwhile for using the
+            // terminal.
             let _ = kill_process_group(own, Signal::CONT);
         }
         let _ = self.tell_watchdog("ended");
@@ -204,10 +213,11 @@ impl Drop for Job {
     }
 }
 
-/// `None`: the group has no id here, because its leader is outside this pid namespace. The terminal is not lent then, since it could
-/// not be taken back.
+/// Returns this process's group, or `None` if the group has no id because its leader is outside this pid
+/// namespace. The terminal is not handed to the command in that case, since it could not be taken back.
 fn own_group() -> Option<Pid> {
-    // SAFETY: the call has no arguments and cannot fail. That of rustix assumes that the result is never 0.
+    // SAFETY: the call has no arguments and cannot fail. The rustix version is not used because it assumes
+    // that the result is never 0.
     Pid::from_raw(unsafe { libc::getpgrp() })
 }
 

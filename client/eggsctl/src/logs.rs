@@ -1,6 +1,6 @@
-//! Logs. Commands print none without `-v`. `up` logs to a file in its data directory, but only once the cluster has
-//! started and it is certain that the directory is ours. A mount in the background has a file, too. These files are
-//! rotated while they are written.
+//! Logging setup. Commands print no logs without `-v`. `up` logs to a file in its data directory, but only
+//! once the cluster has started and it is certain that the directory belongs to the cluster. A background
+//! mount also logs to a file. These files are rotated while they are written.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, IsTerminal as _, Write};
@@ -16,14 +16,15 @@ use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{Layer as _, fmt};
 
-/// The log is held in memory until it has a file, at most this much of it.
+/// Maximum amount of log output that is buffered in memory until the log file is opened.
 const HELD_BYTES_MAX: usize = 256 << 10;
 const LOG_VARIABLE: &str = "EGGS_LOG";
 
-/// Whether standard error goes to the log file, so that it must follow a rotation.
+/// Whether standard error is redirected to the log file, and so must be redirected again after a rotation.
 static IS_STDERR_IN_LOG: AtomicBool = AtomicBool::new(false);
 
-/// Logs of every command but `up` and `mount`: to standard error, as much as asked for.
+/// Starts logging to standard error at the level that `verbose` selects. Used by every command except `up`
+/// and `mount`.
 pub fn start(verbose: u8) {
     let filter = match verbose {
         0 => "error",
@@ -31,7 +32,8 @@ pub fn start(verbose: u8) {
         2 => "debug",
         _ => "trace",
     };
-    // The audit lines of a command are those of the copy that `backup verify` runs.
+    // Hide audit lines, which in a command come only from the temporary copy of the cluster that
+    // `backup verify` runs.
     let filter = "audit=off".parse().into_iter().fold(filter_or(filter), EnvFilter::add_directive);
     // Fails only when there is a subscriber already.
     let _ = fmt()
@@ -42,14 +44,15 @@ pub fn start(verbose: u8) {
         .try_init();
 }
 
-/// Logs of `up`: messages from level info on go to the log file, warnings also to standard error.
+/// Starts logging for `up`: messages of level info and above go to the log file, and warnings also go to
+/// standard error.
 pub fn start_up(verbose: u8, background: bool) -> LogFile {
     let file = LogFile::default();
     let everything = if verbose == 0 { "info" } else { "debug" };
     let writer = file.clone();
     let to_file =
         fmt::layer().with_ansi(false).with_writer(move || writer.clone()).with_filter(filter_or(everything));
-    // A panic is shown in any case, since it may come before the log has its file.
+    // Always show panics on standard error, since a panic may happen before the log file is opened.
     let shown = if background {
         "off,eggs_daemon::logging=error"
     } else {
@@ -64,7 +67,7 @@ pub fn start_up(verbose: u8, background: bool) -> LogFile {
     file
 }
 
-/// Checks the filter in the environment.
+/// Validates the log filter in `EGGS_LOG`.
 pub fn check() -> Result<(), String> {
     logging::parse(&typed(), "off").map(drop).map_err(|error| format!("{LOG_VARIABLE}: {error}"))
 }
@@ -73,12 +76,14 @@ fn typed() -> String {
     std::env::var(LOG_VARIABLE).unwrap_or_default()
 }
 
-/// The filter in the environment, unless [`check`] refuses it, and the level `usual` for all that it does not name.
+/// Returns the filter in `EGGS_LOG`, with `usual` as the level for all targets that it does not name. A
+/// filter that [`check`] rejects is ignored.
 fn filter_or(usual: &str) -> EnvFilter {
     logging::parse(&typed(), usual).or_else(|_| logging::parse("", usual)).unwrap_or_default()
 }
 
-/// Closes our output, since a program that waits for its end must not wait for the end of the cluster, or of a mount.
+/// Redirects standard output to `/dev/null` and standard error to `log`, so that a program that reads our
+/// output to its end does not have to wait until the cluster or mount exits.
 pub fn leave_terminal(log: &Path) -> io::Result<()> {
     let log = File::options().create(true).append(true).open(log)?;
     let nothing = File::options().write(true).open("/dev/null")?;
@@ -89,7 +94,7 @@ pub fn leave_terminal(log: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// A log that is held in memory until it has a file.
+/// A log that is buffered in memory until its file is opened.
 #[derive(Debug, Clone, Default)]
 pub struct LogFile(Arc<Mutex<Sink>>);
 
@@ -106,7 +111,7 @@ impl Default for Sink {
 }
 
 impl LogFile {
-    /// Sends the log to a file from now on. Whenever the file gets too long, it is renamed to `NAME.1`.
+    /// Sends the log to a file from now on. Whenever the file gets too large, it is renamed to `NAME.1`.
     pub fn go_on_in(&self, path: &Path) -> io::Result<()> {
         if let Some(directory) = path.parent() {
             std::fs::create_dir_all(directory)?;

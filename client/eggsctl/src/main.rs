@@ -1,9 +1,10 @@
-//! `eggsctl`, the EggsFS command line.
+//! `eggsctl`, the EggsFS command-line tool.
 //!
-//! A command parses its arguments, calls a library and prints. Reading order: `command_line` (the list of commands), `commands/` (one
-//! file each), then what they share: `global` and `args` (arguments), `context` (the cluster), `failure` (errors and exit codes), `output`
-//! and `stderr`, `interrupt` (Ctrl-C), `locked_command` (a program under a lock).
-//! `mount_helper` is the program under the names that mount(8) and umount(8) call.
+//! Each command parses its arguments, calls a library and prints the result. Suggested reading order:
+//! `command_line` (the list of commands), `commands/` (one file per command), and then the shared modules:
+//! `global` and `args` (arguments), `context` (the cluster), `failure` (errors and exit codes), `output` and
+//! `stderr`, `interrupt` (Ctrl-C), and `locked_command` (running a program under a lock). `mount_helper`
+//! handles invocation under the names that mount(8) and umount(8) call.
 
 mod args;
 mod build;
@@ -49,9 +50,9 @@ use crate::failure::{DONE, Failure};
 #[cfg(test)]
 eggs_testkit::isolate_process!();
 
-/// How long background work of the library may take after a command is over.
+/// How long the library's background work may take after a command has finished.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Tasks that were interrupted get this long to remove their temporary files.
+/// How long interrupted tasks may take to remove their temporary files.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[global_allocator]
@@ -70,7 +71,7 @@ fn main() -> ExitCode {
     let name = command.name();
     match logs::check() {
         Err(why) if matches!(command, Command::Up(_)) => return report(&Failure::Usage(why), name).into(),
-        // Scripts that set such a filter worked with 0.2.0.
+        // Only warn, because scripts that set an invalid log filter worked with 0.2.0.
         Err(why) => output::complain(&format!("eggsctl: {name}: warning: ignoring {why}")),
         Ok(()) => {}
     }
@@ -86,7 +87,8 @@ fn main() -> ExitCode {
     };
     let context = Context::new(name, global, Cli::command);
     let code = runtime.block_on(run(command, &context));
-    // A task that reads standard input may never end; all others have ended.
+    // A task that reads standard input may never finish, so do not wait for it. All other tasks have
+    // finished.
     runtime.shutdown_timeout(if prompt::is_asking() { Duration::ZERO } else { CLEANUP_TIMEOUT });
     ExitCode::from(code)
 }

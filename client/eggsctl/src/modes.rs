@@ -1,6 +1,6 @@
-//! Permissions as people type them.
+//! Parses file permissions on the command line.
 
-/// `644`, `0755`, `1777`.
+/// Parses an octal mode such as `644`, `0755` or `1777`.
 pub fn octal_mode(text: &str) -> Result<u32, String> {
     match u32::from_str_radix(text, 8) {
         Ok(mode) if mode <= 0o7777 && !text.starts_with('+') => Ok(mode),

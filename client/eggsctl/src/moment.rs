@@ -11,12 +11,13 @@ use eggs_trees::{ClusterPath, Moment};
 use crate::failure::{Failure, Outcome, note_created_later};
 use crate::stderr::warn;
 
-/// After this time, a command looks for no more missing paths to explain.
+/// Time after which a command stops checking further paths for whether they were created after `--at`.
 const EXPLAINING_MAX: Duration = Duration::from_secs(1);
-/// One path may take `--timeout` divided by this. A busy cluster may need seconds.
+/// The check of one path may take `--timeout` divided by this number. A busy cluster may need several
+/// seconds.
 const LOOKS_PER_TIMEOUT: u32 = 3;
 
-/// Prints what a short number means, since few people mean that.
+/// Warns that a short number without a unit means nanoseconds since 1970, which few users intend.
 fn warn_of_number(time: &Typed) {
     if let Some(number) = time.short_number() {
         warn(&format!(
@@ -26,19 +27,19 @@ fn warn_of_number(time: &Typed) {
     }
 }
 
-/// A hundred years. Times are printed up to the year 2262.
+/// Maximum distance of a time in the future: a hundred years. Times can only be printed up to the year 2262.
 pub const AHEAD_MAX: Duration = Duration::from_secs(36_525 * 24 * 3600);
-/// A longer lock needs `--yes`.
+/// Longest lock that can be set without `--yes`.
 const LOCK_UNASKED_MAX: Duration = Duration::from_secs(366 * 24 * 3600);
 
-/// For clap: how long a file is locked.
+/// Parses the duration of an object lock, for clap.
 pub fn typed_lock(text: &str) -> Result<Duration, String> {
     Some(typed_lifetime(text)?)
         .filter(|&lasts| lasts <= AHEAD_MAX)
         .ok_or_else(|| "at most 100 years".to_owned())
 }
 
-/// Refuses a lock that is too long to be made without `--yes`.
+/// Rejects a lock that is too long to be set without `--yes`.
 pub fn check_unconfirmed_lock(lasts: Option<Duration>) -> Outcome {
     if lasts > Some(LOCK_UNASKED_MAX) {
         let words = "no login can shorten a lock or free its space: add --yes to lock for more than a year";
@@ -47,21 +48,21 @@ pub fn check_unconfirmed_lock(lasts: Option<Duration>) -> Outcome {
     Ok(())
 }
 
-/// For clap: a time, or the name of a snapshot.
+/// Parses a time or the name of a snapshot, for clap.
 pub fn typed(text: &str) -> Result<Moment, String> {
     let moment = Moment::parse(text)?;
     moment.time().inspect(|time| warn_of_number(time));
     Ok(moment)
 }
 
-/// For clap: a time that a file may have.
+/// Parses a file timestamp, for clap.
 pub fn typed_of_file(text: &str) -> Result<SystemTime, String> {
     let typed = Typed::parse(text)?;
     warn_of_number(&typed);
     typed.of_file()
 }
 
-/// For clap: how long something lasts, or the date at which it ends.
+/// Parses a lifetime, given as a duration or as an end date, for clap.
 pub fn typed_lifetime(text: &str) -> Result<Duration, String> {
     typed_age(text).or_else(|why| {
         let end = date(text).ok_or_else(|| with_dates(text, why))?.of_file()?;
@@ -69,7 +70,7 @@ pub fn typed_lifetime(text: &str) -> Result<Duration, String> {
     })
 }
 
-/// For clap: how long ago, or a date.
+/// Parses a past time, given as an age or as a date, for clap.
 pub fn typed_ago(text: &str) -> Result<Moment, String> {
     match typed_age(text) {
         Ok(age) => Moment::parse(&times::duration_text(age)),
@@ -78,7 +79,8 @@ pub fn typed_ago(text: &str) -> Result<Moment, String> {
     }
 }
 
-/// Replaces the refusal of what is no duration by one that also offers a date.
+/// If `text` is not a duration at all, replaces the parse error `why` with a message that also suggests a
+/// date.
 fn with_dates(text: &str, why: String) -> String {
     if text.parse::<f64>().is_ok() || times::parse_duration(text).is_ok() {
         return why;
@@ -86,12 +88,14 @@ fn with_dates(text: &str, why: String) -> String {
     format!("'{text}' is neither a duration nor a date (try 12h, 30d or 2027-06-30)")
 }
 
-/// `None` also for a number or duration that [`typed_age`] has refused, such as 0.
+/// Parses a date. Returns `None` for invalid text, and also for a number or duration that [`typed_age`] has
+/// rejected, such as 0.
 fn date(text: &str) -> Option<Typed> {
     Typed::parse(text).ok().filter(|_| text.parse::<f64>().is_err() && times::parse_duration(text).is_err())
 }
 
-/// A bare number gets a warning: people who type `purge --older-than 30` may mean days.
+/// Parses a duration, and warns about a bare number, because a user who types `purge --older-than 30` may
+/// mean days.
 fn typed_age(text: &str) -> Result<Duration, String> {
     let parsed = typed_duration(text)?;
     if text.parse::<f64>().is_ok() {
@@ -102,7 +106,8 @@ fn typed_age(text: &str) -> Result<Duration, String> {
     Ok(parsed)
 }
 
-/// Finds the operands that were created after the time of `view`, so that a refusal of them can say so. Some commands accept them.
+/// Records which of `paths` were created after the time of `view`, so that a later "not found" error can say
+/// so. This does not fail by itself, because some commands accept such paths.
 pub async fn note_missing(view: &View, paths: &[ClusterPath]) {
     let started = Instant::now();
     let look_max = view.client().options().timeout / LOOKS_PER_TIMEOUT;
@@ -113,7 +118,7 @@ pub async fn note_missing(view: &View, paths: &[ClusterPath]) {
     }
 }
 
-/// The warning about a snapshot whose name reads as a time.
+/// Returns the warning for a snapshot whose name also parses as a time.
 pub fn is_a_time(name: &str) -> String {
     format!(
         "{} is read as a time; for the snapshot of that name, write {}",

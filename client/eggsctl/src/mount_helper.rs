@@ -1,11 +1,13 @@
-//! `mount.eggsfs`, `mount.fuse.eggsfs` and `umount.fuse.eggsfs`: this program, as mount(8) and umount(8) call it.
+//! Runs this program as the helpers that mount(8) and umount(8) call: `mount.eggsfs`, `mount.fuse.eggsfs` and
+//! `umount.fuse.eggsfs`.
 //!
-//! mount(8) looks for the type in `/etc/fstab`. For a remount, it looks for that in the table of mounts, and so does umount(8).
-//! `mount.eggsfs HOST:PORT:/PATH MOUNTPOINT -o OPTIONS` becomes `eggsctl mount`. Options of that command are written without dashes in
-//! front: `ro,allow_other,uid=1000`. `umount.fuse.eggsfs` becomes `eggsctl umount`, which waits until everything is stored. So a host that
-//! shuts down does that, too.
+//! mount(8) picks the helper by the type in `/etc/fstab`. For a remount it uses the type in the mount table,
+//! and so does umount(8). `mount.eggsfs HOST:PORT:/PATH MOUNTPOINT -o OPTIONS` becomes `eggsctl mount`.
+//! Options of that command are written without leading dashes: `ro,allow_other,uid=1000`.
+//! `umount.fuse.eggsfs` becomes `eggsctl umount`, which waits until everything is stored, so a host that
+//! shuts down also waits for that.
 //!
-//! Under the name `chaosfs`, this program is `eggsctl chaos`.
+//! Under the name `chaosfs`, this program runs `eggsctl chaos`.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
@@ -19,13 +21,15 @@ const UMOUNT: &str = "umount.fuse.eggsfs";
 const CHAOS: &str = "chaosfs";
 const USAGE: &str = "usage: mount.eggsfs HOST:PORT:/PATH MOUNTPOINT [-o OPTIONS]";
 
-/// Options that are for others, for mount(8) and systemd, and those that say what mounts do anyway.
+/// Mount options that are ignored, because they are meant for mount(8) or systemd, or describe what mounts do
+/// anyway.
 const IGNORED: &str = "_netdev async atime auto default_permissions defaults dev diratime dirsync exec group lazytime noatime noauto \
                        nodev nodiratime nofail nosuid nouser owner relatime rw suid user users";
-/// Those that have other names here. mount(8) does not pass on `suid` and `dev`.
+/// Mount options that have a different name in `eggsctl mount`. mount(8) does not pass on `suid` and `dev`,
+/// hence `allow_suid` and `allow_dev`.
 const RENAMED: &[(&str, &str)] =
     &[("ro", "read-only"), ("noexec", "no-exec"), ("allow_suid", "suid"), ("allow_dev", "dev")];
-/// Those that promise something else than what happens.
+/// Mount options that are rejected because the mount cannot honor them, each with the reason.
 const REFUSED: &[(&str, &str)] = &[
     ("foreground", "mount(8) would wait until the mount ends"),
     ("mand", "there are no mandatory locks"),
@@ -33,13 +37,13 @@ const REFUSED: &[(&str, &str)] = &[
     ("sync", "writes are durable only after close or fsync"),
 ];
 
-/// What mount(8) or umount(8) says.
+/// The command line that mount(8) or umount(8) passes to the helper.
 #[derive(Default)]
 struct Line {
     operands: Vec<OsString>,
-    /// Lists with commas.
+    /// The values of `-o`, each a comma-separated list.
     options: Vec<OsString>,
-    /// Those of `-sv` and the like.
+    /// The letters of short flags such as `-sv`.
     letters: String,
     namespace: Option<OsString>,
 }
@@ -68,7 +72,8 @@ impl Line {
     }
 }
 
-/// The arguments of `eggsctl`. `None`: nothing is to be done.
+/// Translates the process's command line into the arguments of `eggsctl`. Returns `None` if there is nothing
+/// to run.
 pub fn arguments(given: Vec<OsString>) -> Outcome<Option<Vec<OsString>>> {
     let program = given.first().and_then(|program| Path::new(program).file_name()?.to_str());
     match program {
@@ -82,7 +87,7 @@ pub fn arguments(given: Vec<OsString>) -> Outcome<Option<Vec<OsString>>> {
 }
 
 fn mount(line: Line) -> Outcome<Option<Vec<OsString>>> {
-    // mount(8) calls it with both, and without words such as `--help`.
+    // mount(8) always passes both the source and the mountpoint, and never long options such as `--help`.
     if line.operands.len() < 2 || line.letters.contains('-') {
         return Err(Failure::Usage(USAGE.to_owned()));
     }
@@ -109,7 +114,7 @@ fn mount(line: Line) -> Outcome<Option<Vec<OsString>>> {
             arguments.extend(option(named)?);
         }
     }
-    // mount(8) reorders the words, so the safer one wins.
+    // mount(8) reorders the options, so the safer of two conflicting options wins.
     for (word, flag) in [("nosuid", "--suid"), ("nodev", "--dev")] {
         arguments.retain(|given| given != flag || !words.contains(&word));
     }
@@ -189,7 +194,8 @@ mod tests {
             ("/ /m -o metrics=127.0.0.1:9500", "eggsctl mount --metrics=127.0.0.1:9500 -- /m /"),
             ("/ /m -o nosuid,allow_suid,allow_dev", "eggsctl mount --dev -- /m /"),
             ("h:5000 /m", "eggsctl mount --shuckle h:5000 -- /m /"),
-            // As mount(8) says it for a line with `_netdev,user,nofail,noatime,nodiratime,dirsync,default_permissions`.
+            // The options that mount(8) passes for an fstab line with
+            // `_netdev,user,nofail,noatime,nodiratime,dirsync,default_permissions`.
             (
                 "h:1:/ /m -o rw,noatime,nodiratime,dirsync,noexec,nosuid,nodev,default_permissions,_netdev,user,nofail",
                 "eggsctl mount --no-exec --shuckle h:1 -- /m /",

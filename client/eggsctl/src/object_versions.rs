@@ -5,7 +5,8 @@ use serde::Serialize;
 
 use crate::output::json_time;
 
-/// Files without versioning and locks have none of these fields.
+/// JSON fields for a file's version id and object lock. All are omitted for files without versioning and
+/// locks.
 #[derive(Debug, Serialize)]
 pub struct JsonObjectVersion {
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -1,7 +1,7 @@
-//! What commands print: names, tables, JSON documents; and the standard output they go to.
+//! Standard output of commands, and the formatting of names, tables and JSON documents.
 //!
-//! Standard output may be a terminal, a file or a pipe whose reader leaves early. Names are any bytes:
-//! a terminal gets them escaped, everything else gets them raw; in JSON `name` is text and, when the
+//! Standard output may be a terminal, a file or a pipe whose reader exits early. Names are arbitrary bytes:
+//! they are escaped on a terminal, and written raw everywhere else. In JSON, `name` is text and, when the
 //! bytes are not UTF-8, `name_hex` holds them exactly.
 
 use std::borrow::Cow;
@@ -33,18 +33,19 @@ pub enum Color {
     Never,
 }
 
-/// What a command prints, and whether it has failed so far. There is one per process, and `main` ends it with [`Out::finish`].
+/// The standard output of a command, and whether the command has failed so far. There is one per process, and
+/// `main` ends it with [`Out::finish`].
 #[derive(Debug)]
 pub struct Out {
-    /// The name that messages start with.
+    /// The command's name, which prefixes messages.
     pub command: &'static str,
     writer: Mutex<Writer>,
     terminal: bool,
     color: bool,
-    /// A JSON array is being printed.
+    /// Whether a JSON array has been opened and not closed yet.
     has_rows: AtomicBool,
     has_failed: AtomicBool,
-    /// The first write that has failed. All later ones fail in the same way.
+    /// The error of the first failed write. All later writes return the same error.
     broken: OnceLock<Failure>,
 }
 
@@ -76,17 +77,18 @@ impl Out {
         self.broken.get().is_some()
     }
 
-    /// Raw bytes: file contents.
+    /// Writes raw bytes, such as file contents.
     pub fn bytes(&self, bytes: &[u8]) -> Outcome {
         self.write(|writer| writer.write_all(bytes))
     }
 
-    /// A line of text.
+    /// Writes a line of text.
     pub fn line(&self, text: impl fmt::Display) -> Outcome {
         self.write(|writer| writeln!(writer, "{text}"))
     }
 
-    /// A line that ends with a name.
+    /// Writes a line with a file name between `before` and `after`. The name is coloured by `kind`, and
+    /// escaped on a terminal.
     pub fn named_line(&self, before: &str, name: &[u8], kind: Option<InodeType>, after: &[u8]) -> Outcome {
         let (color, reset): (&[u8], &[u8]) = match kind.filter(|_| self.color) {
             Some(InodeType::Directory) => (b"\x1b[1;34m", b"\x1b[0m"),
@@ -96,13 +98,14 @@ impl Out {
         self.bytes(&[before.as_bytes(), color, &self.shown(name), reset, &self.shown(after), b"\n"].concat())
     }
 
-    /// One document.
+    /// Writes one JSON document.
     pub fn json(&self, document: &impl Serialize) -> Outcome {
         self.write(|writer| Ok(serde_json::to_writer_pretty(writer, document)?))?;
         self.bytes(b"\n")
     }
 
-    /// One row of an array, printed at once: an array of millions needs no memory. [`Out::json_end`] closes the array.
+    /// Writes one element of a JSON array immediately, so that an array of millions of rows is not held in
+    /// memory. [`Out::json_end`] closes the array.
     pub fn json_row(&self, row: &impl Serialize) -> Outcome {
         self.bytes(if self.has_rows.swap(true, Relaxed) { b",\n" } else { b"[\n" })?;
         self.write(|writer| Ok(serde_json::to_writer(writer, row)?))
@@ -117,26 +120,27 @@ impl Out {
         self.write(Write::flush)
     }
 
-    /// Prints a message that is no failure to standard error, after all output so far.
+    /// Prints an informational message to standard error, after flushing all output so far.
     pub fn remark(&self, words: impl fmt::Display) {
         let _ = self.flush();
         complain(&format!("eggsctl: {}: {words}", self.command));
     }
 
-    /// Makes the command fail at its end, even if the reader of its output leaves before then.
+    /// Makes the command fail when it finishes, even if the reader of its output exits before then.
     pub fn fail(&self) {
         self.has_failed.store(true, Relaxed);
     }
 
-    /// The same, with a message after all output so far.
+    /// Marks the command as failed, and prints `failure` after flushing all output so far.
     pub fn refuse(&self, failure: &Failure) {
         self.fail();
         let _ = self.flush();
         failure.print(self.command);
     }
 
-    /// Takes the result of one operand. A refusal is printed and becomes `None`, so that the command continues with the others, as
-    /// `rm` and `cat` do. Returns a failure that is final.
+    /// Handles the result of one operand. A rejection is printed and becomes `None`, so that the command
+    /// continues with the remaining operands, as `rm` and `cat` do. A failure that would affect all operands
+    /// is returned.
     pub fn note<T>(&self, result: Result<T, impl Into<Failure>>) -> Outcome<Option<T>> {
         match result.map_err(Into::into) {
             Err(failure) if !failure.is_final() => {
@@ -147,15 +151,17 @@ impl Out {
         }
     }
 
-    /// The same for an operation that has a summary also after a refusal. Flushes what it has printed.
+    /// Like `note`, for an operation that returns a summary even when it fails. Flushes the output, and
+    /// returns the summary.
     pub fn summary<S: Copy>(&self, result: Result<S, Failed<S>>) -> Outcome<S> {
         let summary = *result.as_ref().unwrap_or_else(|failed| failed.summary());
         self.note(result)?;
         self.flush().map(|()| summary)
     }
 
-    /// Flushes, and returns how the command ends. A closed pipe is no failure, and hides none. Nor does a service fail because of
-    /// output that it has ignored.
+    /// Flushes the output, and returns the command's final outcome. A closed pipe is not a failure, but does
+    /// not hide an earlier failure either. A service does not fail because of output errors that it has
+    /// ignored.
     pub fn finish(&self, outcome: Outcome, is_service: bool) -> Outcome {
         match (outcome, self.flush()) {
             (Ok(()) | Err(Failure::OutputClosed), Err(failure @ Failure::OutputFailed(_))) if !is_service => {
@@ -174,7 +180,7 @@ impl Out {
         }
     }
 
-    /// A name for the reader: escaped on a terminal, unchanged for programs.
+    /// Returns `name` as it should be written: escaped on a terminal, unchanged for programs.
     fn shown<'a>(&self, name: &'a [u8]) -> Cow<'a, [u8]> {
         if self.terminal { Cow::Owned(escape(name).into_bytes()) } else { Cow::Borrowed(name) }
     }
@@ -195,7 +201,7 @@ impl JsonName {
     }
 }
 
-/// A path in JSON, as [`JsonName`].
+/// A path in JSON, encoded like [`JsonName`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct JsonPath {
     pub path: String,
@@ -225,7 +231,7 @@ impl JsonLink {
     }
 }
 
-/// A JSON object with the fields of [`JsonPath`] and others.
+/// Returns a JSON object with the fields of [`JsonPath`] plus `fields`.
 pub fn with_path(path: &[u8], fields: Value) -> Value {
     let mut document = json!(JsonPath::of(path));
     extend(&mut document, fields);
@@ -239,12 +245,13 @@ pub fn extend(document: &mut Value, fields: Value) {
     }
 }
 
-/// An attribute that people can change, unless it is not known what it was at the time that was asked for.
+/// Returns a settable attribute, or `None` if its value at the requested time is unknown because the inode
+/// has changed since.
 pub fn known<T>(found: &Metadata, attribute: T) -> Option<T> {
     (!found.is_later).then_some(attribute)
 }
 
-/// The fields that `ls` and `find` have in common. Null: not known.
+/// The JSON fields that `ls` and `find` have in common. Unknown values are null.
 #[derive(Debug, Serialize)]
 pub struct JsonAttributes {
     size: u64,
@@ -253,7 +260,7 @@ pub struct JsonAttributes {
     mode: Option<String>,
     uid: Option<u32>,
     gid: Option<u32>,
-    /// Directories have none.
+    /// CRC of the contents. Omitted for directories.
     #[serde(skip_serializing_if = "Option::is_none")]
     crc: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -275,27 +282,27 @@ impl JsonAttributes {
     }
 }
 
-/// The major and minor number of a device.
+/// Returns the major and minor number if the inode is a device.
 pub fn device(found: &Metadata) -> Option<[u32; 2]> {
     let is_device = found.special_file().is_some_and(SpecialFile::is_device);
     is_device.then(|| [found.device.major(), found.device.minor()])
 }
 
-/// `0x00000abc`: a CRC-32 in JSON.
+/// Formats a CRC-32 for JSON, as in `0x00000abc`.
 pub fn json_crc(crc: u32) -> String {
     format!("{crc:#010x}")
 }
 
-/// RFC 3339 for JSON; nothing for a time that is unset.
+/// Formats a time as RFC 3339 for JSON. Returns `None` for an unset time.
 pub fn json_time(time: Time) -> Option<String> {
     (!time.is_unset()).then(|| times::rfc3339(time))
 }
 
-/// The fields that mark stored totals. Exact ones do not have them.
+/// JSON fields that mark totals as stored, and so possibly stale. Omitted for exact totals.
 #[derive(Debug, Serialize)]
 pub struct JsonStored {
     stored: bool,
-    /// Null if that is not known.
+    /// The time up to which the totals are current, or null if unknown.
     current_to: Option<String>,
 }
 
@@ -305,7 +312,7 @@ impl JsonStored {
     }
 }
 
-/// Says how old totals may be. `None`: they are exact.
+/// Returns a note on how stale the totals may be, or `None` if they are exact.
 pub fn stored_remark(usage: &Usage) -> Option<String> {
     let lacks = if usage.current_to.is_unset() {
         "recent changes; their age is not known".to_owned()
@@ -318,19 +325,20 @@ pub fn stored_remark(usage: &Usage) -> Option<String> {
     })
 }
 
-/// `1 directory, 3 files`, of numbers with their singulars and plurals. Zeros are left out; `None` if all are.
+/// Formats counts with their singular and plural nouns, as in `1 directory, 3 files`. Zero counts are
+/// omitted. Returns `None` if all counts are zero.
 pub fn counts<const N: usize>(parts: [(u64, &str, &str); N]) -> Option<String> {
     let parts =
         parts.into_iter().filter(|part| part.0 > 0).map(|(number, one, many)| count(number, one, many));
     parts.reduce(|all, part| format!("{all}, {part}"))
 }
 
-/// Follows the time at which a name has ended.
+/// Returns ` by LOGIN`, to print after the time at which a name was removed. Empty if the login is unknown.
 pub fn by_login(login: Option<&str>) -> String {
     login.map(|login| format!(" by {}", eggs_trees::path::escape(login.as_bytes()))).unwrap_or_default()
 }
 
-/// `0644`.
+/// Formats permission bits in octal, as in `0644`.
 pub fn octal(mode: u32) -> String {
     format!("{:04o}", mode & 0o7777)
 }
@@ -339,7 +347,7 @@ pub fn hex(bytes: &[u8]) -> String {
     data_encoding::HEXLOWER.encode(bytes)
 }
 
-/// `drwxr-xr-x`, as `ls` has it.
+/// Formats the type and permissions like `ls`, as in `drwxr-xr-x`.
 pub fn permissions(inode: InodeId, mode: u32) -> String {
     let kind = match (inode.special_file(), inode.kind()) {
         (Some(SpecialFile::Fifo), _) => 'p',
@@ -367,7 +375,7 @@ pub fn permissions(inode: InodeId, mode: u32) -> String {
     text
 }
 
-/// `37 %`; `-` if the whole is 0.
+/// Formats `part` as a percentage of `whole`, as in `37 %`. Returns `-` if `whole` is 0.
 pub fn percent(part: u64, whole: u64) -> String {
     if whole == 0 {
         return "-".to_owned();
@@ -375,7 +383,8 @@ pub fn percent(part: u64, whole: u64) -> String {
     format!("{} %", u128::from(part) * 100 / u128::from(whole))
 }
 
-/// A table without frames: columns two spaces apart, numbers to the right, no blanks at the ends of lines.
+/// Formats a table without borders or trailing blanks, with columns two spaces apart. The columns listed in
+/// `right` are right-aligned.
 pub fn table<const N: usize>(
     header: [&str; N],
     right: &[usize],

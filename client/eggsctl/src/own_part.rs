@@ -1,4 +1,5 @@
-//! What `df` and `status` print for a user without a role in the cluster: the granted directories.
+//! Output of `df` and `status` for a user without a role in the cluster: the directories granted to that
+//! user.
 
 use eggs_client::Client;
 use eggs_trees::OwnDirectory;
@@ -15,7 +16,7 @@ use crate::stderr::warn;
 #[derive(Debug)]
 pub struct OwnPart {
     directories: Vec<OwnDirectory>,
-    /// Free bytes of all disks. `None`: some have not reported yet.
+    /// Free bytes on all disks, or `None` if some disks have not reported yet.
     free_bytes: Option<u64>,
 }
 
@@ -29,7 +30,8 @@ impl OwnPart {
         Ok(OwnPart { directories, free_bytes })
     }
 
-    /// As `df` in a mount has it.
+    /// Returns the space available in `own` as `df` in a mount reports it: the smaller of the remaining quota
+    /// and the cluster's free space.
     fn available_bytes(&self, own: &OwnDirectory) -> Option<u64> {
         own.usage?;
         own.quota_bytes_left.into_iter().chain(self.free_bytes).min()

@@ -11,13 +11,14 @@ use crate::output::Out;
 
 pub struct Printer<F> {
     out: Arc<Out>,
-    /// As for [`copies::print_event`].
+    /// The `flags` argument for [`copies::print_event`].
     flags: &'static str,
     print: Mutex<F>,
 }
 
 impl<F: FnMut(&Out, Event<'_>) -> Outcome> Printer<F> {
-    /// `print` gets all events, one at a time. Refusals and the events of copies also go to standard error.
+    /// Creates a printer that passes all events to `print`, one at a time. Rejections and copy events are
+    /// also printed to standard error.
     pub fn new(out: &Arc<Out>, flags: &'static str, print: F) -> Printer<F> {
         Printer { out: out.clone(), flags, print: Mutex::new(print) }
     }
@@ -25,7 +26,7 @@ impl<F: FnMut(&Out, Event<'_>) -> Outcome> Printer<F> {
 
 impl<F: FnMut(&Out, Event<'_>) -> Outcome + Send + 'static> Observer for Printer<F> {
     fn event(&self, event: Event<'_>) {
-        // `out` remembers a write that has failed.
+        // The error can be ignored, because `out` remembers a failed write.
         let _ = self.print.lock()(&self.out, event);
         match event {
             Event::Refused(error) => self.out.refuse(&error.clone().into()),

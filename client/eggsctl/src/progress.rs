@@ -9,21 +9,22 @@ use tokio::task::JoinHandle;
 
 use crate::output::count;
 
-/// Shorter work gets no bar.
+/// Time after which progress is shown. Shorter work gets no progress bar.
 const SHOWN_AFTER: Duration = Duration::from_secs(1);
 const REDRAWN_EVERY: Duration = Duration::from_millis(100);
 
-/// Removes the bar when it is dropped.
+/// Guard that removes the progress bar when it is dropped.
 #[derive(Debug)]
 pub struct Shown {
     task: Option<JoinHandle<()>>,
 }
 
-/// Must be called within a runtime.
+/// Starts a progress bar if standard error is a terminal. Must be called within a Tokio runtime.
 pub fn start() -> (Progress, Shown) {
     let progress = Progress::new();
     let task = std::io::stderr().is_terminal().then(|| {
-        // From the first read on, operations add up the sizes of local trees and keep the path that is being compared.
+        // Read the counts once up front: operations add up the sizes of local trees, and track the path being
+        // compared, only after the first read.
         progress.counts();
         tokio::spawn(show(progress.clone()))
     });
@@ -39,15 +40,15 @@ impl Drop for Shown {
     }
 }
 
-/// One line with the progress of something that is waited for. On a terminal it changes in place; elsewhere a new one
-/// is printed now and then.
+/// A status line that shows the progress of a wait. On a terminal it is updated in place. Elsewhere a new
+/// line is printed periodically.
 #[derive(Debug)]
 pub struct Line {
     bar: Option<ProgressBar>,
     said: Option<(Instant, String)>,
 }
 
-/// The time between lines, where they cannot change in place.
+/// Minimum time between status lines when they cannot be updated in place.
 const LINES_EVERY: Duration = Duration::from_secs(5);
 
 impl Line {
@@ -113,7 +114,7 @@ async fn show(progress: Progress) {
     }
 }
 
-/// Files done, speed so far, time left at that speed.
+/// Formats the number of finished files, the average speed, and the time left at that speed.
 fn rest(files: u64, bytes: u64, total: u64, elapsed: Duration) -> String {
     let files = if files > 0 { count(files, "file", "files") + "  " } else { String::new() };
     let per_second = bytes as f64 / elapsed.as_secs_f64().max(0.001);
@@ -125,7 +126,7 @@ fn rest(files: u64, bytes: u64, total: u64, elapsed: Duration) -> String {
     }
 }
 
-/// Does the work, and prints how many names it has counted if it takes a while.
+/// Awaits `work`, and shows how many names it has counted so far if it takes a while.
 pub async fn beside<T>(progress: &Progress, work: impl Future<Output = T>) -> T {
     let mut work = std::pin::pin!(work);
     let mut line = None;
@@ -152,7 +153,7 @@ mod tests {
         assert_eq!(rest(7, 1 << 20, 1 << 20, second), "7 files  1.0 MiB/s  0s left");
         assert_eq!(rest(0, 0, 1 << 20, second), "0 B/s");
         assert_eq!(rest(0, 0, 0, Duration::ZERO), "0 B/s");
-        // Half a minute for one byte: the time left has no end worth printing.
+        // One byte in half a minute: the time left is too large to print.
         assert!(rest(0, 1, u64::MAX, 30 * second).contains("/s"));
     }
 }

@@ -1,4 +1,4 @@
-//! What people type while a command runs.
+//! Prompts for user input while a command runs.
 
 use std::io::{self, IsTerminal as _, Read as _};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -8,23 +8,25 @@ use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr
 use crate::failure::{Failure, Outcome};
 use crate::output::complain;
 
-/// More than anybody pastes.
+/// Maximum size of pasted input, far above any real paste.
 const PASTED_BYTES_MAX: u64 = 64 << 10;
 
-/// Set while a thread waits for an answer. Nothing ends it, so the process must not wait for it.
+/// Set while a thread waits for input. That thread cannot be cancelled, so the process must not wait for it
+/// on exit.
 static IS_ASKING: AtomicBool = AtomicBool::new(false);
 
 pub fn is_asking() -> bool {
     IS_ASKING.load(Relaxed)
 }
 
-/// Whether the answer to a question is a clear yes.
+/// Asks `question`, and returns whether the answer is an explicit yes.
 pub async fn yes(question: &str) -> Outcome<bool> {
     Ok(matches!(line(&format!("{question} [y/N]")).await?.trim(), "y" | "Y" | "yes"))
 }
 
-/// Shows the risks of a command, and asks at a terminal whether to go on. A script only gets the warnings, because released scripts must
-/// keep working. `is_accepted`: the command has `--yes` or `--json`.
+/// Prints the risks of a command, and on a terminal asks whether to continue. A script only gets the
+/// warnings, because existing scripts must keep working. `is_accepted` is true if the command has `--yes` or
+/// `--json`.
 pub async fn accept_risks(risks: &[String], is_accepted: bool) -> Outcome {
     for risk in risks {
         complain(&format!("warning: {risk}"));
@@ -40,7 +42,7 @@ pub fn is_interactive() -> bool {
     io::stdin().is_terminal() && io::stdout().is_terminal() && io::stderr().is_terminal()
 }
 
-/// What was pasted: a line at a terminal, which does not show it, else all of standard input.
+/// Reads pasted input: one line, without echo, on a terminal, or else all of standard input.
 pub async fn pasted(question: &str) -> Outcome<String> {
     if io::stdin().is_terminal() {
         let _hidden = Hidden::begin();
@@ -50,16 +52,17 @@ pub async fn pasted(question: &str) -> Outcome<String> {
     }
 }
 
-/// Keeps the terminal from showing what is typed until this is dropped, which also happens when a signal ends the command.
+/// Disables the terminal's echo until this guard is dropped, which also happens when a signal ends the
+/// command.
 struct Hidden(Termios);
 
 impl Hidden {
-    /// `None`: the terminal cannot do it.
+    /// Disables echo. Returns `None` if the terminal does not support that.
     fn begin() -> Option<Hidden> {
         let before = tcgetattr(io::stdin()).ok()?;
         let mut hidden = before.clone();
         hidden.local_modes.remove(LocalModes::ECHO);
-        // The end of the line is shown.
+        // Still echo the newline.
         hidden.local_modes.insert(LocalModes::ECHONL);
         tcsetattr(io::stdin(), OptionalActions::Now, &hidden).ok()?;
         Some(Hidden(before))
@@ -68,7 +71,8 @@ impl Hidden {
 
 impl Drop for Hidden {
     fn drop(&mut self) {
-        // What was pasted beyond the line is dropped, so that the shell neither runs nor remembers it.
+        // Discard input that was pasted after the line, so that the shell neither runs it nor stores it in
+        // its history.
         let _ = tcsetattr(io::stdin(), OptionalActions::Flush, &self.0);
     }
 }
@@ -78,7 +82,7 @@ async fn line(question: &str) -> Outcome<String> {
     read(|text| io::stdin().read_line(text)).await
 }
 
-/// Reads in a thread of its own, so that Ctrl-C ends the command meanwhile.
+/// Runs the blocking `input` on a separate thread, so that Ctrl-C can end the command meanwhile.
 async fn read(input: impl FnOnce(&mut String) -> io::Result<usize> + Send + 'static) -> Outcome<String> {
     let reading = tokio::task::spawn_blocking(move || {
         let mut text = String::new();

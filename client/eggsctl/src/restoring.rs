@@ -1,4 +1,4 @@
-//! What `restore` and `backup verify` share: their line of progress, and their failures.
+//! Progress display and error conversion shared by `restore` and `backup verify`.
 
 use std::time::{Duration, Instant};
 
@@ -9,11 +9,11 @@ use crate::failure::Failure;
 use crate::output::size;
 use crate::progress::Line;
 
-/// Shorter work shows no progress.
+/// Time after which progress is shown.
 const SHOWN_AFTER: Duration = Duration::from_secs(1);
 const REDRAWN_EVERY: Duration = Duration::from_millis(200);
 
-/// Does the work, and shows its progress on standard error if it takes a while.
+/// Awaits `work`, and shows its progress on standard error if it takes a while.
 pub async fn showing<T>(progress: &Progress, work: impl Future<Output = T>) -> T {
     let began = Instant::now();
     let mut work = std::pin::pin!(work);

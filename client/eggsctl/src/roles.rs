@@ -1,4 +1,4 @@
-//! Roles as people type them.
+//! Roles on the command line.
 
 use clap::ValueEnum;
 use eggs_client::{ClusterRole, UserRole};
@@ -6,7 +6,7 @@ use eggs_proto::names::GROUP_PREFIX;
 
 use crate::failure::Failure;
 
-/// In the cluster.
+/// A role in the whole cluster.
 #[derive(Debug, Clone, Copy, ValueEnum)]
 pub enum TypedRole {
     /// Has only what `eggsctl grant` gives it
@@ -19,7 +19,7 @@ pub enum TypedRole {
     Admin,
 }
 
-/// In a directory.
+/// A role in a directory.
 #[derive(Debug, Clone, Copy, ValueEnum)]
 pub enum GrantedRole {
     /// Reads files, names and history
@@ -51,7 +51,8 @@ impl From<GrantedRole> for UserRole {
     }
 }
 
-/// Adds how a group is written to the refusal of an unknown `user`. Whether there is such a group, only the cluster's admins may ask.
+/// Appends a hint about the group syntax to the error for an unknown `user`. The hint does not check whether
+/// such a group exists, because only cluster admins may query that.
 pub fn or_group(failure: Failure, user: &str) -> Failure {
     match failure {
         Failure::Refused { subject, reason } if reason.contains(&format!("there is no user {user}")) => {
@@ -61,7 +62,7 @@ pub fn or_group(failure: Failure, user: &str) -> Failure {
     }
 }
 
-/// The column STATE of a grant or an access key.
+/// Returns the STATE column for a grant or an access key.
 pub fn state(is_found: Option<bool>, is_ready: bool) -> &'static str {
     match (is_found, is_ready) {
         (None, _) => "path not checked",

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::output::json_crc;
 
-/// ` domain=… path=… flags=…`, or a note that the disk is unknown.
+/// Describes a disk as ` domain=… path=… flags=…`, or returns a note that the disk is unknown.
 pub fn disk_message(disks: &Disks, service: u64) -> String {
     let Some(disk) = disks.get(service) else { return " (not in the cluster)".to_owned() };
     let mut words = format!(" domain={} address={} path={}", disk.failure_domain, disk.address, disk.path);
@@ -18,7 +18,7 @@ pub fn disk_message(disks: &Disks, service: u64) -> String {
     words
 }
 
-/// A block with its disk.
+/// Returns a JSON object that describes a block and its disk.
 pub fn json_block(disks: &Disks, service: u64, block: u64) -> Value {
     let disk = disks.get(service);
     json!({
@@ -31,7 +31,8 @@ pub fn json_block(disks: &Disks, service: u64, block: u64) -> Value {
     })
 }
 
-/// `hole`, `own` or the lender.
+/// Returns where a piece's data comes from: `hole`, `own`, or the inode of the lender (the file whose
+/// contents it shares).
 fn piece_source(file: InodeId, piece: &Piece) -> String {
     match piece.source {
         None => "hole".to_owned(),

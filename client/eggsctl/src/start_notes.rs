@@ -1,12 +1,13 @@
-//! Notes in the data directory of `up` about options of an earlier start. A start without such an option warns.
+//! Files in the data directory of `up` that record options of an earlier start. A later start that omits such
+//! an option prints a warning.
 
 use std::path::{Path, PathBuf};
 
 #[derive(Debug, Clone, Copy)]
 pub enum Note {
-    /// A line with `--s3` as it was typed, and one with the URL for clients.
+    /// Has one line with the value of `--s3`, and one line with the URL for clients.
     S3,
-    /// A line with the options that let other machines in.
+    /// Has one line with the options that make the cluster reachable from other machines.
     Listen,
 }
 
@@ -28,7 +29,7 @@ impl Note {
         }
     }
 
-    /// What the earlier start was given.
+    /// Returns the options that the earlier start was given, if any were recorded.
     pub fn typed(self, data: &Path) -> Option<String> {
         self.line(data, 0).filter(|line| !line.is_empty())
     }

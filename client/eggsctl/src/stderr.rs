@@ -5,21 +5,21 @@ use std::io::{self, Write as _};
 use indicatif::ProgressBar;
 use parking_lot::Mutex;
 
-/// The progress bar on the screen: lines on standard error go above it.
+/// The progress bar that is currently shown. Lines on standard error are printed above it.
 static BAR: Mutex<Option<ProgressBar>> = Mutex::new(None);
 
 pub fn set_bar(bar: ProgressBar) {
     *BAR.lock() = Some(bar);
 }
 
-/// Wipes the bar off the screen.
+/// Removes the progress bar from the screen.
 pub fn take_bar() {
     if let Some(bar) = BAR.lock().take() {
         bar.finish_and_clear();
     }
 }
 
-/// Prints a line to standard error. A failure cannot be reported anywhere.
+/// Prints a line to standard error. Write errors are ignored, because there is nowhere to report them.
 pub fn complain(line: &str) {
     let write = || drop(writeln!(io::stderr().lock(), "{line}"));
     match &*BAR.lock() {
@@ -28,7 +28,7 @@ pub fn complain(line: &str) {
     }
 }
 
-/// Prints a warning about what was typed. The command goes on.
+/// Prints a warning about the command line, without stopping the command.
 pub fn warn(what: &str) {
     complain(&format!("eggsctl: warning: {what}"));
 }

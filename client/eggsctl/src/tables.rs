@@ -1,4 +1,4 @@
-//! What the commands about hosts and disks share: tables, lines, and the progress of waits.
+//! Output shared by the host and disk commands: tables, status lines, and the progress of waits.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -41,13 +41,14 @@ impl From<Error> for Failure {
     }
 }
 
-/// A wait that shows its progress, and has no end unless --timeout is given.
+/// Returns a `Wait` that shows its progress, and waits indefinitely unless `--timeout` is given.
 pub fn wait<'a>(context: &Context, client: &'a Client) -> Wait<'a> {
     let mut line = Line::start();
     Wait::new(client, context.global.wait_timeout()).on_progress(move |left| line.say(left))
 }
 
-/// A mistyped folder would fill another file system than was meant.
+/// Prints a note for each disk directory that does not exist yet, because a mistyped path would fill the
+/// wrong file system.
 pub fn name_missing(disks: &[eggs_setup::Disk]) {
     for disk in disks.iter().filter(|disk| disk.is_missing()) {
         crate::output::complain(&format!(
@@ -56,7 +57,7 @@ pub fn name_missing(disks: &[eggs_setup::Disk]) {
     }
 }
 
-/// Sets this machine up, and shows what it waits for.
+/// Returns a `Setup` for this machine that shows what it is waiting for.
 pub fn setup(context: &Context) -> eggs_setup::Setup<'static> {
     let mut line = None;
     eggs_setup::Setup::new(context.global.wait_timeout(), move |left| {
@@ -64,12 +65,12 @@ pub fn setup(context: &Context) -> eggs_setup::Setup<'static> {
     })
 }
 
-/// Says that the cluster at these addresses is open, and what closes it.
+/// Returns a message that says that the cluster at these addresses is open, and which command closes it.
 pub fn close_advice(shuckle: &[String]) -> String {
     format!("{OPEN}. `{}` closes it", close_command(shuckle))
 }
 
-/// Says after a refusal for lack of space which unfinished files take some.
+/// Prints which unfinished files take up space. Called after a request was rejected for lack of space.
 pub async fn explain_unfinished(context: &Context) {
     let Ok(trees) = context.trees().await else { return };
     if let Some(what) = unfinished::named(trees.unfinished_files().await, RESUMED_BYTES_MIN, times::now()) {
@@ -77,7 +78,7 @@ pub async fn explain_unfinished(context: &Context) {
     }
 }
 
-/// The progress of collection in one line.
+/// Formats the progress of garbage collection as one line.
 pub fn collection_line(collection: &Collection) -> String {
     let mut line = format!("{} freed, {} due", size(collection.freed_bytes), size(collection.due_bytes));
     if collection.due_names > 0 {
@@ -100,13 +101,15 @@ pub fn collection_line(collection: &Collection) -> String {
     line
 }
 
-/// Says how many more directories have a policy of an earlier version than are named.
+/// Returns a line that counts the directories with a policy of an earlier version that were not listed by
+/// name, if there are any.
 pub fn more_old_policies(collection: &Collection) -> Option<String> {
     let more = collection.old_policies_total.saturating_sub(collection.old_policies.len() as u64);
     (more > 0).then(|| format!("and {}", count(more, "more directory", "more directories")))
 }
 
-/// `unreachable since 11:24`. The time is unset if the registry has elected its leader since: leaders do not pass on what they have heard.
+/// Returns a text such as `unreachable since 11:24`, or `down` if `last_seen` is unset. It is unset if the
+/// registry has elected a leader since, because a new leader does not inherit the last-seen times.
 pub fn unreachable(last_seen: u64) -> String {
     if last_seen == 0 {
         "down".to_owned()
@@ -121,7 +124,8 @@ pub fn sort_disks(map: &mut pb::ClusterMapReply) {
         .sort_by(|a, b| (a.storage_class, &a.address, &a.path).cmp(&(b.storage_class, &b.address, &b.path)));
 }
 
-/// One line per disk. Problems are listed below the table: a column for them would be as wide as a sentence.
+/// Formats a table with one line per disk. Problems are listed below the table, because a column for them
+/// would be too wide.
 pub fn disk_table(disks: &[BlockServiceInfo]) -> String {
     let header = ["DISK", "CLASS", "DOMAIN", "CAPACITY", "USED", "AVAILABLE", "BLOCKS", "STATE", "PATH"];
 
@@ -146,7 +150,7 @@ pub fn disk_table(disks: &[BlockServiceInfo]) -> String {
     text
 }
 
-/// `ok`, or the problems in a few words.
+/// Returns `ok`, or a short list of the disk's problems.
 fn disk_state(disk: &BlockServiceInfo) -> String {
     let mut words: Vec<String> =
         flags::names(disk.flags & !flags::STALE).into_iter().map(str::to_owned).collect();
@@ -175,7 +179,7 @@ fn stores_of<'a>(map: &'a pb::ClusterMapReply, host: &'a str) -> impl Iterator<I
     map.stores.iter().filter(move |store| store.host == host)
 }
 
-/// One line per host.
+/// Formats a table with one line per host.
 pub fn host_table(map: &pb::ClusterMapReply) -> String {
     let header = ["HOST", "STATE", "REPLICAS", "LEADERS", "CLOCK", "STORES"];
 
@@ -192,7 +196,7 @@ pub fn host_table(map: &pb::ClusterMapReply) -> String {
     table(header, &[2, 3, 4], rows)
 }
 
-/// `ok`, or all problems.
+/// Returns `ok`, or a list of the host's problems.
 fn host_state(host: &eggs_shuckle_core::HostSummary, map: &pb::ClusterMapReply) -> String {
     let mut words = Vec::new();
     if !host.alive {
@@ -215,13 +219,13 @@ fn host_state(host: &eggs_shuckle_core::HostSummary, map: &pb::ClusterMapReply) 
     if words.is_empty() { "ok".to_owned() } else { words.join("; ") }
 }
 
-/// `+12 ms`.
+/// Formats a clock offset, as in `+12 ms`.
 fn clock(nanoseconds: i64) -> String {
     let milliseconds = nanoseconds as f64 / 1e6;
     if milliseconds.abs() < 0.5 { "0 ms".to_owned() } else { format!("{milliseconds:+.0} ms") }
 }
 
-/// `10.0.0.1:5000 crossdir, shard, shuckle`: the kinds at each address.
+/// Lists the kinds of stores at each address of `host`, as in `10.0.0.1:5000 crossdir, shard, shuckle`.
 fn stores_text(map: &pb::ClusterMapReply, host: &str) -> String {
     let mut kinds = BTreeMap::<&str, BTreeSet<&str>>::new();
     for store in stores_of(map, host) {

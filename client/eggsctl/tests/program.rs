@@ -1,7 +1,7 @@
-//! The program without a cluster.
+//! Tests of `eggsctl` that need no cluster.
 //!
-//! `cargo test` builds a package's program only if the package has a test in this directory, and `tests/quick`
-//! runs that program.
+//! `cargo test` builds a package's binary only if the package has a test in this directory, and `tests/quick`
+//! runs that binary.
 
 use std::process::{Command, Output};
 

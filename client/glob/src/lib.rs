@@ -1,9 +1,10 @@
 //! Patterns for names and paths: `*`, `?`, `[a-z]` and `{a,b}`.
 //!
-//! As in shells, `?` and `[…]` match one character, and a byte that is not UTF-8 counts as one character. `globset` reads a pattern,
-//! but its own matcher compares bytes. So its regular expression is compiled here, for characters.
+//! As in shells, `?` and `[…]` match one character, and a byte that is not UTF-8 counts as one character.
+//! `globset` parses the pattern, but its own matcher compares bytes, so this crate recompiles its regular
+//! expression to match characters.
 //!
-//! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
+//! Items added to this crate after 0.3.0 are internal, unless `client/api.txt` lists them.
 
 use std::borrow::Cow;
 use std::iter::repeat_n;
@@ -19,20 +20,20 @@ pub struct Pattern {
 }
 
 impl Pattern {
-    /// `*` and `?` match no slash; `**` does.
+    /// Parses a pattern in which `*` and `?` do not match a slash, but `**` does.
     ///
     /// # Errors
-    /// Why the text is no pattern, for people.
+    /// Returns a human-readable message if `text` is not a valid pattern.
     pub fn typed(text: &str) -> Result<Pattern, String> {
         Pattern::build(GlobBuilder::new(text).literal_separator(true))
     }
 
-    /// As [`Pattern::typed`], but upper and lower case are the same.
+    /// Like [`Pattern::typed`], but case-insensitive.
     pub fn in_any_case(text: &str) -> Result<Pattern, String> {
         Pattern::build(GlobBuilder::new(text).literal_separator(true).case_insensitive(true))
     }
 
-    /// As [`Pattern::typed`], but `*` and `?` match slashes, too.
+    /// Like [`Pattern::typed`], but `*` and `?` match slashes, too.
     pub fn across_slashes(text: &str) -> Result<Pattern, String> {
         Pattern::build(&GlobBuilder::new(text))
     }
@@ -44,7 +45,7 @@ impl Pattern {
         Ok(Pattern { text: glob.glob().to_owned(), regex })
     }
 
-    /// The pattern as it was typed.
+    /// Returns the pattern as it was typed.
     pub fn text(&self) -> &str {
         &self.text
     }
@@ -54,10 +55,11 @@ impl Pattern {
     }
 }
 
-/// Rewrites an expression of `globset`, which turns Unicode off and writes each byte beyond ASCII as `\xHH`.
+/// Rewrites a regular expression from `globset` so that it matches characters. `globset` turns Unicode off
+/// and writes each non-ASCII byte as `\xHH`.
 fn for_characters(expression: &str) -> String {
     let mut rest = expression.trim_start_matches("(?-u)").as_bytes();
-    // Names may have line breaks.
+    // Let `.` match newlines, since names may contain them.
     let mut rewritten = b"(?s)".to_vec();
     let byte_of = |digits: &[u8]| u8::from_str_radix(str::from_utf8(digits).ok()?, 16).ok();
     while !rest.is_empty() {

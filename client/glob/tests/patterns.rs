@@ -1,4 +1,4 @@
-//! What patterns match, and which are refused.
+//! Tests of what patterns match, and which patterns are rejected.
 
 use eggs_glob::Pattern;
 

@@ -9,19 +9,21 @@ use eggs_shuckle_core::backups::{Backups, Place};
 
 use crate::{Error, Result, Wait};
 
-/// A problem ends a wait after this time. It may be of a round before the request, and a janitor may be starting.
+/// How long a problem must persist before it fails the wait. The problem may stem from a round before the
+/// request, or a janitor may still be starting.
 const PROBLEM_PATIENCE: Duration = Duration::from_secs(15);
 
-/// A bucket that the cluster serves, and that could have the backups.
+/// A bucket that the cluster serves, and that could store the backups.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct BackupBucket {
-    /// For [`Client::add_backup_bucket`](eggs_client::Client::add_backup_bucket).
+    /// The bucket's block service id, for
+    /// [`Client::add_backup_bucket`](eggs_client::Client::add_backup_bucket).
     pub id: BlockServiceId,
     pub is_encrypted: bool,
-    /// It has the backups already.
+    /// Whether the bucket already stores the backups.
     pub is_place: bool,
-    /// The addresses of the other buckets that take new blocks. They may get some of the copies.
+    /// The addresses of the other buckets that accept new blocks. They may receive some of the copies.
     pub others: Vec<String>,
 }
 
@@ -29,7 +31,8 @@ impl BackupBucket {
     /// Finds the bucket with this address, as in `s3://bucket/prefix`.
     ///
     /// # Errors
-    /// If the cluster does not have it, or no host reaches it: only a host knows whether it is encrypted.
+    /// Fails if the cluster does not have the bucket, or if no host reaches it, since only a host knows
+    /// whether it is encrypted.
     pub fn find(map: &pb::ClusterMapReply, address: &str) -> Result<BackupBucket> {
         let address = address.trim_end_matches('/');
         let buckets = || map.block_services.iter().filter(|info| flags::is_bucket(info.flags));
@@ -50,8 +53,9 @@ impl BackupBucket {
 }
 
 impl Wait<'_> {
-    /// Asks for a backup, and waits until every place has all that was acknowledged before: the bucket with the contents of the files.
-    /// Returns the map that shows it.
+    /// Requests a backup, and waits until every place (backup destination) has all changes that were
+    /// acknowledged before the request. A bucket must also have the contents of the files. Returns the
+    /// cluster map that shows the finished backup.
     ///
     /// # Errors
     /// [`Error::BackupFailed`] if a place keeps failing, or no janitor runs.
@@ -112,7 +116,8 @@ mod tests {
 
     const ASKED: u64 = 100;
 
-    /// One disk and the bucket `s3://b/p`, both with a backup of `ASKED`, and the bucket `s3://other`.
+    /// Returns a map with one disk and the bucket `s3://b/p`, both with a backup as of `ASKED`, and the
+    /// bucket `s3://other`.
     fn map() -> pb::ClusterMapReply {
         let info = |id, path: &str, flags| pb::BlockServiceInfo {
             id,

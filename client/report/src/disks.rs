@@ -1,4 +1,4 @@
-//! Finds disks by the names that people use, and checks whether they can be removed.
+//! Finds disks by the names that users type, and checks whether they can be removed.
 
 use std::ops::ControlFlow::{Break, Continue};
 
@@ -7,7 +7,7 @@ use eggs_shuckle_core::repairs::{Emptying, emptying, lost};
 
 use crate::{Error, Result, Wait, scrub_progress};
 
-/// The id of a disk that is given by its id, by `HOST:/FOLDER`, or by its folder.
+/// Returns the id of the disk that `typed` names by its id, by `HOST:/FOLDER`, or by its folder.
 pub fn find(map: &pb::ClusterMapReply, typed: &str) -> Result<u64> {
     let number = typed.strip_prefix("0x").unwrap_or(typed);
     let id = u64::from_str_radix(number, 16).ok();
@@ -32,7 +32,7 @@ pub fn is_on(info: &pb::BlockServiceInfo, host: &str) -> bool {
     !flags::is_bucket(info.flags) && names.contains(&host)
 }
 
-/// The ids of the disks of a host, which must have some.
+/// Returns the ids of a host's disks. Fails if the host has no disks.
 pub fn on_host(map: &pb::ClusterMapReply, host: &str) -> Result<Vec<u64>> {
     let ids: Vec<u64> =
         map.block_services.iter().filter(|info| is_on(info, host)).map(|info| info.id).collect();
@@ -55,7 +55,8 @@ pub fn check_removal(map: &pb::ClusterMapReply, ids: &[u64]) -> Result<()> {
 }
 
 impl Wait<'_> {
-    /// Waits until the janitor has checked all blocks of these disks, after [`eggs_client::Client::scrub_disks`].
+    /// Waits until the janitor has checked all blocks of these disks, after
+    /// [`eggs_client::Client::scrub_disks`].
     pub async fn until_scrubbed(self, ids: &[u64]) -> Result<()> {
         let judge = |map: &pb::ClusterMapReply| {
             let mut waited = map.block_services.iter().filter(|info| ids.contains(&info.id));

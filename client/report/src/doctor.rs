@@ -1,6 +1,7 @@
-//! Checks a cluster, and says what to do about what it finds.
+//! Checks a cluster, and gives advice on what it finds.
 //!
-//! The rules about the cluster map are those of the registry. The modules here add what only a client can find out.
+//! The rules that apply to the cluster map come from the registry. The modules here add the checks that only
+//! a client can make.
 
 mod advice;
 mod directories;
@@ -32,12 +33,13 @@ use serde::Serialize;
 use crate::view::is_closed;
 use crate::{Kind, Result, heard_map};
 
-/// Unfinished files that are shorter are not worth a note.
+/// Minimum size of an unfinished file that gets a note.
 const UNFINISHED_BYTES_MIN: u64 = 1 << 30;
-/// A shard answers in a moment, also after an election.
+/// Timeout for each query. A shard replies quickly, even after an election.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 
-/// Checks hosts, clocks, versions, disks, space, failure domains and settings, and whether this machine reaches every service.
+/// Checks hosts, clocks, versions, disks, space, failure domains and settings, and whether this machine
+/// reaches every service.
 #[derive(Debug)]
 pub struct Doctor<'a> {
     client: &'a Client,
@@ -45,17 +47,18 @@ pub struct Doctor<'a> {
     rejected_logins: Vec<String>,
 }
 
-/// What a [`Doctor`] has found.
+/// The results of a [`Doctor`] run.
 #[derive(Debug, Serialize)]
 #[non_exhaustive]
 pub struct Diagnosis {
-    /// Whether only those with a login may use the cluster.
+    /// Whether the cluster requires a login.
     pub closed: bool,
     pub problems: Vec<Finding>,
     pub notes: Vec<Finding>,
     /// The number of services that this machine has reached.
     pub answered: usize,
-    /// With [`Doctor::write`]: the layouts of which a file was stored and read back.
+    /// The layouts for which a trial file was stored and read back. `None` unless [`Doctor::write`] was
+    /// enabled.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub written: Option<Vec<String>>,
 }
@@ -65,19 +68,21 @@ impl<'a> Doctor<'a> {
         Doctor { client, write: false, rejected_logins: Vec::new() }
     }
 
-    /// Also stores a nameless file of each layout that the policies name, and reads its blocks back.
+    /// Enables the write test, which stores a nameless file in each layout that the policies name, and reads
+    /// its blocks back.
     #[must_use]
     pub fn write(self, write: bool) -> Doctor<'a> {
         Doctor { write, ..self }
     }
 
-    /// Adds a problem for each description of a mount whose login the cluster rejects. Only the host of such a mount knows about it.
+    /// Adds a problem for each entry, which describes a mount whose login the cluster rejects. The caller
+    /// supplies these, because only the mount's host knows about the rejection.
     #[must_use]
     pub fn rejected_logins(self, rejected_logins: Vec<String>) -> Doctor<'a> {
         Doctor { rejected_logins, ..self }
     }
 
-    /// Fails only if the registry does not answer.
+    /// Runs the checks. Fails only if the registry does not reply.
     pub fn run(self) -> BoxFuture<'a, Result<Diagnosis>> {
         Box::pin(self.diagnose())
     }
@@ -85,7 +90,8 @@ impl<'a> Doctor<'a> {
     async fn diagnose(self) -> Result<Diagnosis> {
         let client = self.client;
         let map = heard_map(client).await?;
-        // Shards without a leader do not answer, and the findings name them.
+        // Skip the queries if the root's shard has no leader: it would not reply, and other findings already
+        // report it.
         let root = u32::from(InodeId::ROOT.shard().0);
         let is_served = map.groups.iter().any(|place| place.group == root && place.alive);
         let policies = async {
@@ -106,7 +112,7 @@ impl<'a> Doctor<'a> {
         let mut found = find(&map, &root, &probed, &client.options().shuckle);
         found.extend(directories::find(&below, &root, &map.block_services));
         let mut written = self.write.then(Vec::new);
-        // If `/` cannot be read, that is a problem already, and no file could be stored.
+        // If `/` cannot be read, that is already reported as a problem, and no file could be stored.
         if self.write && is_served && policies.is_ok() {
             let places = [vec![directories::PolicyDirectory::root(&root)], below].concat();
             let (layouts, problems) = write::try_layouts(client, &places).await;
@@ -131,13 +137,14 @@ impl<'a> Doctor<'a> {
     }
 }
 
-/// What a [`Doctor`] finds in the map and the `policies` of `/` alone. It asks no service, so it can be called often. `shuckle` has the
-/// addresses that commands name.
+/// Returns the findings that a [`Doctor`] derives from the map and the `policies` of `/` alone. This contacts
+/// no service, so it can be called often. `shuckle` lists the registry addresses to use in suggested
+/// commands.
 pub fn findings(map: &ClusterMapReply, policies: &Policies, shuckle: &[String]) -> Vec<Finding> {
     detailed_findings(map, policies, shuckle).into_iter().map(Finding::of).collect()
 }
 
-/// The same with hosts, disks and commands, for the dashboard.
+/// Like `findings`, but includes the affected hosts and disks and the suggested commands, for the dashboard.
 #[doc(hidden)]
 pub fn detailed_findings(
     map: &ClusterMapReply,
@@ -147,7 +154,7 @@ pub fn detailed_findings(
     find(map, policies, &probe::Probed::default(), shuckle)
 }
 
-/// The most urgent first.
+/// Collects the findings from the map, the policies and the probes, most urgent first.
 fn find(
     map: &ClusterMapReply,
     policies: &Policies,
@@ -177,7 +184,8 @@ async fn name_hot_directories(client: &Client, map: &ClusterMapReply, found: &mu
     }
 }
 
-/// Notes on mounts. A registry that does not list them is named by other findings.
+/// Returns notes about mounts. Returns none if the registry does not list the mounts, which other findings
+/// report.
 async fn mounts(client: &Client) -> Vec<findings::Finding> {
     let Ok(Ok((known, warnings))) = tokio::time::timeout(ANSWER_MAX, client.mounts_with_warnings()).await
     else {
@@ -190,7 +198,8 @@ async fn mounts(client: &Client) -> Vec<findings::Finding> {
     texts.map(|what| note(Kind::ClosersUnknown, what, CLOSERS_ADVICE)).collect()
 }
 
-/// The policies of `/`, or why they cannot be read: the registry may hear a shard that this machine does not reach.
+/// Returns the policies of `/`, or why they cannot be read. The registry may be in contact with a shard that
+/// this machine cannot reach.
 async fn policies(client: &Client) -> Result<Policies, String> {
     match tokio::time::timeout(ANSWER_MAX, client.policies("/")).await {
         Ok(Ok(policies)) => Ok(policies.effective),

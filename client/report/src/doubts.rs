@@ -1,4 +1,5 @@
-//! Ends the doubts in which a cluster destroys nothing.
+//! Resolves doubts: the safety states, such as after a clock jump or a restore, in which a cluster destroys
+//! nothing.
 
 use std::time::{Duration, Instant};
 
@@ -9,25 +10,28 @@ use eggs_proto::pb::change_backups::Change;
 
 use crate::{Error, Result, heard_map};
 
-/// The hosts follow a confirmation with their next heartbeats, and may elect new leaders then.
+/// Maximum time to wait for the hosts to apply a confirmation of the clocks. They apply it with their next
+/// heartbeats, and may then elect new leaders.
 const FOLLOWED_WITHIN: Duration = Duration::from_secs(30);
 const LOOK_INTERVAL: Duration = Duration::from_millis(200);
 
-/// What an admin accepts beyond a pause, a copy or a restore.
+/// The risks that an admin accepts in addition to ending a pause or accepting a copy or a restore.
 #[derive(Debug, Clone, Copy, Default)]
 #[non_exhaustive]
 pub struct Consent {
-    /// The hosts' clocks are right.
+    /// Confirms that the hosts' clocks are correct.
     pub trusts_clock: bool,
-    /// The changes that only a backup has are given up.
+    /// Agrees to discard the changes that exist only in a backup.
     pub discards_newer: bool,
 }
 
-/// Ends the doubts about clocks, if there are any. Otherwise it resumes collection, and accepts a copy or a restore. Needs an admin.
-/// Returns what it has accepted beyond a pause or a restore, for people.
+/// Resolves the doubts about clocks, if there are any. Otherwise resumes garbage collection, and accepts a
+/// copy or a restore. Requires an admin. Returns human-readable descriptions of what was accepted, other than
+/// a pause or a restore.
 ///
 /// # Errors
-/// If a doubt lacks its consent, or the cluster is a read-only restore. Nothing has changed then.
+/// Fails without changing anything if `consent` does not cover a doubt, or if the cluster is a read-only
+/// restore.
 pub async fn end(client: &Client, consent: Consent) -> Result<Vec<String>> {
     let map = heard_map(client).await?;
     if backups::is_read_only(&map) {
@@ -40,7 +44,7 @@ pub async fn end(client: &Client, consent: Consent) -> Result<Vec<String>> {
         follow_clocks(client).await?;
         return Ok(of_clocks.iter().map(Doubt::to_string).chain(late_locks).collect());
     }
-    // A gap ends by itself.
+    // A `Doubt::Gap` ends by itself, so it needs no consent.
     if let Some(&doubt) = of_clocks.iter().find(|doubt| !matches!(doubt, Doubt::Gap(_))) {
         return Err(needs_consent(doubt, "If the hosts' clocks are right now"));
     }

@@ -13,12 +13,14 @@ use eggs_shuckle_core::repairs::{Emptying, count, emptying};
 use crate::disks::is_on;
 use crate::{FlagChange, Result, Wait};
 
-/// Begins to move every replica off a host and closes its disks to new blocks, or (`undo`) ends both. Returns the ids of the disks.
+/// Starts moving every replica off a host and closes its disks to new blocks, or reverts both if `undo` is
+/// set. Returns the ids of the disks.
 pub async fn drain_host(client: &Client, host: &str, undo: bool) -> eggs_client::Result<Vec<u64>> {
     let map = client.cluster_map().await?;
     let disks = disks_of(&map, host);
     let (set, clear) = if undo { (0, flags::NO_WRITE) } else { (flags::NO_WRITE, 0) };
-    // The registry rejects the flags if they would stop all writes, and an unknown host. Nothing must have changed in either case.
+    // The registry rejects flags that would stop all writes, and rejects an unknown host. This order leaves
+    // everything unchanged in both cases.
     let is_known = map.stores.iter().any(|store| store.host == host);
     if is_known && !disks.is_empty() {
         client.set_flags(&disks, set, clear).await?;
@@ -27,7 +29,8 @@ pub async fn drain_host(client: &Client, host: &str, undo: bool) -> eggs_client:
     Ok(disks)
 }
 
-/// Predicts the effect of [`drain_host`], or of [`drain_disks`] if `moves_blocks` is set. Pass the root directory's `policies`.
+/// Predicts the effect of [`drain_host`], or of [`drain_disks`] if `moves_blocks` is set. Pass the root
+/// directory's `policies`.
 pub fn drain_risks(
     map: &pb::ClusterMapReply,
     policies: &pb::Policies,
@@ -42,7 +45,8 @@ pub fn drain_risks(
     FlagChange::of(map, policies, &ids, set, 0)
 }
 
-/// Begins to move the blocks of a host's disks to others, or (`undo`) ends that. Disks that were removed stay so. Returns the ids of all.
+/// Starts moving the blocks on a host's disks to other disks, or stops that if `undo` is set. Disks that were
+/// already removed stay removed. Returns the ids of all the host's disks.
 pub async fn drain_disks(client: &Client, host: &str, undo: bool) -> eggs_client::Result<Vec<u64>> {
     let map = client.cluster_map().await?;
     let disks = leaving_disks(&map, host);
@@ -55,7 +59,8 @@ pub async fn drain_disks(client: &Client, host: &str, undo: bool) -> eggs_client
     Ok(disks.iter().map(|disk| disk.id).collect())
 }
 
-/// The disks that go with a host. Their service may have another name than its stores, so a machine that is only this host's counts, too.
+/// Returns the disks that would leave the cluster with a host. Their block service may use a different name
+/// than the host's stores, so disks on a machine that only this host uses are included too.
 fn leaving_disks<'a>(map: &'a pb::ClusterMapReply, host: &str) -> Vec<&'a pb::BlockServiceInfo> {
     let machines = |here: bool| {
         let stores = map.stores.iter().filter(|store| (store.host == host) == here);
@@ -72,17 +77,18 @@ fn leaving_disks<'a>(map: &'a pb::ClusterMapReply, host: &str) -> Vec<&'a pb::Bl
     map.block_services.iter().filter(leaves).collect()
 }
 
-/// What keeps a host from being removed permanently.
+/// The reasons why a host cannot be removed permanently yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct BeforeRemoval {
     pub what: String,
-    /// It drains the host, or waits for the drain that has begun.
+    /// The command that drains the host, or waits for a drain in progress.
     pub command: String,
 }
 
 impl BeforeRemoval {
-    /// `None` if nothing is on the host and nothing will come, as on one that the cluster does not know.
+    /// Returns what blocks the removal of `host`. Returns `None` if the host holds nothing and will receive
+    /// nothing, which includes a host that the cluster does not know.
     pub fn of(map: &pb::ClusterMapReply, host: &str) -> Option<BeforeRemoval> {
         let mut problems = Vec::new();
         let left = LeftOnHost::of(map, host);
@@ -116,14 +122,14 @@ impl BeforeRemoval {
     }
 }
 
-/// What a drain must still move.
+/// The replicas and leaders that a drain must still move off a host.
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
 pub struct LeftOnHost {
-    /// Also those that are on their way to the host.
+    /// Number of replicas on the host, including replicas that are being moved to it.
     pub replicas: u32,
     pub leaders: u32,
-    /// Replicas that no other host can take.
+    /// Number of replicas that no other host can take.
     pub stuck: u32,
 }
 
@@ -169,8 +175,8 @@ impl Wait<'_> {
     }
 }
 
-/// The disks of a host: those at an address of its stores, in a failure domain of its name, or at another
-/// port of an IP address that only this host has.
+/// Returns the ids of a host's disks: disks at the address of one of its stores, in a failure domain with its
+/// name, or at another port of an IP address that only this host has.
 fn disks_of(map: &pb::ClusterMapReply, host: &str) -> Vec<u64> {
     let stores = |here: bool| map.stores.iter().filter(move |store| (store.host == host) == here);
     let ip = |address: &str| {
@@ -282,7 +288,7 @@ mod tests {
             disk(5, "10.9.9.9:1", "ab"),
         ];
         assert_eq!(disks_of(&map, "a"), [1, 3, 4]);
-        // All hosts are on one machine, where ports tell them apart.
+        // All hosts are on one machine, where only their ports distinguish them.
         map.stores.iter_mut().for_each(|store| {
             let n = store.id % 10;
             store.address = format!("127.0.0.1:500{n}");

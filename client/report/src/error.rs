@@ -1,4 +1,4 @@
-//! Why a change to the cluster was refused, or a wait has failed.
+//! Errors of cluster changes and waits.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use eggs_shuckle_core::{kind_name, kind_of};
 
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// Why a change to the cluster was refused, or a wait has failed.
+/// An error from a change to the cluster, or from waiting for a change to finish.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -31,7 +31,7 @@ pub enum Error {
     HasReplica { group: GroupId, host: String },
     #[error("{0}: its only replica cannot be removed: move it")]
     OnlyReplica(GroupId),
-    /// The cluster or another caller has changed a goal.
+    /// The cluster or another caller has changed the requested replicas or leader of a group.
     #[error("{0}")]
     Overruled(String),
     #[error("{0}: no such disk")]
@@ -40,7 +40,7 @@ pub enum Error {
     NoDiskOnHost(String),
     #[error("{0}: several disks have this directory: give the id, or HOST:/DIRECTORY")]
     AmbiguousDisk(String),
-    /// The disk should be drained instead of removed.
+    /// The disk is still readable, so it should be drained instead of removed.
     #[error("{0}: it can be read")]
     DiskReadable(String),
     #[error(

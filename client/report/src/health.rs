@@ -15,17 +15,20 @@ use pb::JanitorTaskKind::JanitorTaskCollect as Collect;
 use crate::view::all_groups;
 use crate::{Error, GroupCounts, Result, Wait};
 
-/// How long [`check_health`] waits for the shards to report the files that were written before it. That takes two heartbeats.
+/// How long [`check_health`] waits for the shards to report the files that were written before the call.
+/// Reporting takes two heartbeats.
 const COUNTED_WITHIN: Duration = Duration::from_secs(10);
-/// How long the paths of directories are searched for. Their shards may be down.
+/// Maximum time spent resolving the paths of directories, whose shards may be down.
 const SEARCH_MAX: Duration = Duration::from_secs(5);
-/// The pause between requests to a registry that still waits for the first heartbeat of some host.
+/// Delay between requests to a registry that is still waiting for the first heartbeat of some host.
 const LISTEN_PAUSE: Duration = Duration::from_millis(200);
 
-/// The cluster map. If the leader of the registry was elected a moment ago, this waits until the hosts have sent it heartbeats.
-/// Before that, it cannot know their state. It also waits for the successors of leaders that have just stepped down.
+/// Returns the cluster map once it is up to date.
+///
+/// A newly elected registry leader does not know the state of the hosts until they have sent it heartbeats,
+/// so this function waits for those. It also waits for the successors of leaders that have just stepped down.
 pub async fn heard_map(client: &Client) -> Result<pb::ClusterMapReply> {
-    // The map of such a user lacks the problems, so the cluster would look healthy.
+    // The map that a user without a cluster role gets omits the problems, so the cluster would look healthy.
     if client.is_limited() {
         let reason = "permission denied: looking at the cluster needs the role reader".to_owned();
         return Err(ClientError::Refused {
@@ -51,7 +54,8 @@ fn awaits_leaders(map: &pb::ClusterMapReply) -> bool {
     map.groups.iter().any(|place| awaits_leader(map, place))
 }
 
-/// Makes groups without a leader a finding, however recent their last one is. Leaders that keep changing must not look healthy.
+/// Changes `map` so that every group without a leader is reported, however recently it had a leader. A group
+/// whose leader keeps changing must not look healthy.
 fn stop_awaiting_leaders(map: &mut pb::ClusterMapReply) {
     let stale = map.now.saturating_sub(u64::try_from(STALE_AFTER.as_nanos()).unwrap_or(u64::MAX));
     for place in map.groups.iter_mut().filter(|place| !place.alive) {
@@ -59,7 +63,8 @@ fn stop_awaiting_leaders(map: &mut pb::ClusterMapReply) {
     }
 }
 
-/// Whether all is well inside the cluster. Exports depend on a bucket elsewhere, and so may backups, so no wait includes them.
+/// Returns whether the cluster itself is healthy and complete. Exports depend on an external bucket, and
+/// backups may too, so waits ignore both.
 fn is_ready(map: &pb::ClusterMapReply) -> bool {
     use Kind::{BackupIncomplete, BackupLate, BackupOverdue, DirectoryLost, DrillFailed, ExportBehind};
     let is_left_out = |kind| {
@@ -77,8 +82,9 @@ fn is_ready(map: &pb::ClusterMapReply) -> bool {
     summarize(map).reasons.iter().all(|reason| is_left_out(reason.kind)) && GroupCounts::of(map).is_complete()
 }
 
-/// A map, and whether the cluster is healthy and every group [complete](GroupCounts::is_complete). The answer includes the files that
-/// were written a moment ago.
+/// Returns the cluster map, and whether the cluster is healthy and every group is
+/// [complete](GroupCounts::is_complete). The result takes into account files that were written just before
+/// the call.
 pub async fn check_health(client: &Client) -> Result<(pb::ClusterMapReply, bool)> {
     let (map, is_ready) = check_readiness(client).await?;
     let is_healthy = is_ready && summarize(&map).state == State::Healthy;
@@ -91,11 +97,12 @@ async fn check_readiness(client: &Client) -> Result<(pb::ClusterMapReply, bool)>
         if is_ready(map) {
             return safety::is_current(map, Time(first.now)).then(|| (map.clone(), true));
         }
-        // The registry may have got another leader since the first map.
+        // The registry's leader may have changed since the first map.
         if map.listening || awaits_leaders(map) {
             return None;
         }
-        // New leaders know their counts and hosts a moment later, so these alone are a reason to wait.
+        // New leaders learn their span counts and the state of the hosts a moment later. Keep waiting if only
+        // that information is missing.
         let spans = map.spans.clone().map(|spans| pb::ClusterSpans { shards_unknown: 0, ..spans });
         (!is_ready(&pb::ClusterMapReply { spans, listening: false, suspects_cut: false, ..map.clone() }))
             .then(|| (map.clone(), false))
@@ -113,14 +120,16 @@ async fn check_readiness(client: &Client) -> Result<(pb::ClusterMapReply, bool)>
 }
 
 impl Wait<'_> {
-    /// As [`check_health`]: the first map with a healthy and complete cluster, or the last one when the time is over.
-    /// Exports and backups that are behind do not count here.
+    /// Waits until the cluster is healthy and complete, and returns the map and the result like
+    /// [`check_health`]. On a timeout, returns the last map. Exports and backups that are behind are ignored
+    /// here.
     pub async fn until_healthy(self) -> Result<(pb::ClusterMapReply, bool)> {
         let client = self.client;
         let mut since = None;
         let well = self.until(|map| {
             if !map.listening && is_ready(map) {
-                // Files that were written until the cluster became well count, too.
+                // Wait until the counts include the files that were written before the cluster became
+                // healthy.
                 let is_current = safety::is_current(map, *since.get_or_insert(Time(map.now)));
                 return if is_current { Break(map.clone()) } else { Continue(String::new()) };
             }
@@ -139,8 +148,8 @@ impl Wait<'_> {
     }
 }
 
-/// The paths of directories whose policy an earlier version has stored. Those that are not found in time are named by
-/// their inodes.
+/// Returns the paths of directories whose policy was stored by an earlier version. A directory whose path is
+/// not found in time is named by its inode.
 pub async fn old_policies(client: &Client, map: &pb::ClusterMapReply) -> Vec<String> {
     let tasks = map.janitor.iter().flat_map(|janitor| &janitor.tasks);
     let old = tasks.filter(|task| task.kind() == Collect).flat_map(|task| &task.old_policies);

@@ -1,5 +1,6 @@
-//! The state of an EggsFS cluster, what is wrong with it, and changes to its hosts, disks and replicas. They are what `eggsctl status`,
-//! `doctor`, `drain`, `disk` and `shard` run, and they print nothing.
+//! Reports on the state and problems of an EggsFS cluster, and operations that change its hosts, disks and
+//! replicas. This crate implements `eggsctl status`, `doctor`, `drain`, `disk` and `shard`, and prints
+//! nothing itself.
 //!
 //! ```no_run
 //! # async fn example(client: &eggs_client::Client) -> eggs_report::Result<()> {

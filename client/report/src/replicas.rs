@@ -24,7 +24,8 @@ pub enum ReplicaChange<'a> {
 }
 
 impl ReplicaChange<'_> {
-    /// Asks the registry to change each group, after checking all of them. `force` is that of [`Client::set_replicas`].
+    /// Validates the change for all groups, and then requests it from the registry for each group. `force` is
+    /// passed to [`Client::set_replicas`].
     pub async fn request(self, client: &Client, groups: &[GroupId], force: bool) -> Result<Vec<Goal>> {
         let map = client.cluster_map().await?;
         let view = View::new(&map);
@@ -66,7 +67,8 @@ impl ReplicaChange<'_> {
             }
             ReplicaChange::Lead(host) => {
                 goal.leader = Some(replica_on(view, place, group, host)?);
-                // To name the voters of this map would undo a repair or a move that has begun since.
+                // Do not name the voters from this map, because that would undo a repair or a move that has
+                // begun since.
                 goal.wanted.clear();
             }
         }
@@ -74,7 +76,8 @@ impl ReplicaChange<'_> {
     }
 }
 
-/// The store on a host that can hold `group`: the live one, else the latest.
+/// Returns the store on `host` that can hold `group`: the live store, else the most recently registered
+/// store.
 fn store_on(view: &View<'_>, host: &str, group: GroupId) -> Result<StoreId> {
     let on_host = || view.map.stores.iter().filter(|store| store.host == host);
     if on_host().next().is_none() {
@@ -86,7 +89,7 @@ fn store_on(view: &View<'_>, host: &str, group: GroupId) -> Result<StoreId> {
     best.map(|store| StoreId(store.id)).ok_or_else(|| Error::NoStore { host: host.to_owned(), group })
 }
 
-/// The replica of a group on a host. An older store of the host may have it.
+/// Returns the store on `host` that has a replica of the group. This may be an older store of the host.
 fn replica_on(view: &View<'_>, place: &pb::GroupPlace, group: GroupId, host: &str) -> Result<StoreId> {
     let on_host = |store: &&u64| view.store(**store).is_some_and(|store| store.host == host);
     if let Some(&store) = wanted(place).iter().find(on_host) {
@@ -96,15 +99,15 @@ fn replica_on(view: &View<'_>, place: &pb::GroupPlace, group: GroupId, host: &st
     Err(Error::NoReplica { group, host: host.to_owned(), hosts: view.hosts(wanted(place)) })
 }
 
-/// A map may be older than the request. After this many maps in a row with another goal, something else has changed the
-/// goal.
+/// Number of consecutive maps that must show a different goal before the goal counts as overruled. One map is
+/// not enough, because it may be older than the request.
 const OVERRULED_LOOKS: u32 = 5;
 
-/// What a group should become.
+/// The requested replicas and leader of a group.
 #[derive(Debug)]
 pub struct Goal {
     group: GroupId,
-    /// Empty: whichever voters the registry wants.
+    /// The requested voters. If empty, any voters that the registry wants are accepted.
     wanted: Vec<StoreId>,
     leader: Option<StoreId>,
 }
@@ -125,7 +128,7 @@ impl Goal {
         is_settled(&place) && self.leader.is_none_or(|leader| leader.0 == place.leader)
     }
 
-    /// Whether the registry wants something else by now.
+    /// Returns whether the registry now wants other voters or another leader.
     fn is_overruled(&self, place: &pb::GroupPlace) -> bool {
         let goal = self.voters(place);
         let other_leader = |leader: StoreId| place.preferred != 0 && place.preferred != leader.0;
@@ -133,10 +136,11 @@ impl Goal {
     }
 }
 
-/// How far a goal is.
+/// Progress towards a `Goal`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    /// The registry has wanted something else in this many maps in a row.
+    /// The goal is not reached yet. `overruled` counts the consecutive maps in which the registry has wanted
+    /// something else.
     Open {
         overruled: u32,
     },
@@ -201,7 +205,7 @@ fn overruled_words(view: &View<'_>, goal: &Goal, more: usize) -> String {
     )
 }
 
-/// What a group still lacks.
+/// Describes the next step that the group needs to reach `goal`.
 fn missing(view: &View<'_>, goal: &Goal, place: &pb::GroupPlace) -> String {
     if !place.alive {
         return "it has no leader".to_owned();

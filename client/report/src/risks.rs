@@ -1,4 +1,5 @@
-//! Predicts how much redundancy a change of disks would cost. Interfaces show the result before they make the change.
+//! Predicts how much redundancy a change to the disks would cost. User interfaces show the result before they
+//! make the change.
 
 use std::collections::BTreeSet;
 
@@ -18,18 +19,19 @@ const DOES_NOT_FIT: &str = "The stored files probably do not fit on the other dr
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct FlagChange {
-    /// The map as it would be afterwards.
+    /// The cluster map as it would be after the change.
     pub after: ClusterMapReply,
-    /// Why the registry would reject the change.
+    /// The reason why the registry would reject the change, if it would.
     pub refusal: Option<String>,
-    /// A sentence if the fitted layouts of `/` would survive less.
+    /// A warning if the fitted (automatically chosen) layouts of `/` would survive fewer failures.
     pub lost_protection: Option<String>,
-    /// The sentences about disks or space that would be lacking.
+    /// Warnings about disks or space that would be lacking after the change.
     pub shortages: Vec<String>,
 }
 
 impl FlagChange {
-    /// Predicts the effect of setting and clearing flags on the disks `ids`. Pass the root directory's `policies`.
+    /// Predicts the effect of setting and clearing flags on the disks `ids`. Pass the root directory's
+    /// `policies`.
     pub fn of(map: &ClusterMapReply, policies: &Policies, ids: &[u64], set: u32, clear: u32) -> FlagChange {
         let after = targets::with_flags(map, ids, set, clear);
         let refusal = targets::check_writes_go_on(map, &after).err().map(|error| error.message);
@@ -45,7 +47,8 @@ impl FlagChange {
         if moves_blocks && lacking.is_empty() && fills_other_drives(map, &after, policies) {
             lacking.push(DOES_NOT_FIT.to_owned());
         }
-        // The target counts drives that are offline, so new files can lose more than the target does.
+        // The redundancy target counts offline drives too, so the protection of new files can drop further
+        // than the target does.
         let of_all_files = lost_protection(map, &after, policies, true).filter(|_| moves_blocks);
         let lost_protection = match (of_all_files, lost_protection(map, &after, policies, false)) {
             (Some(all), Some(new)) if all != new => Some(format!("files {all}, and for now new files {new}")),
@@ -56,7 +59,7 @@ impl FlagChange {
         FlagChange { after, refusal, lost_protection, shortages: lacking }
     }
 
-    /// Everything that an admin should accept first.
+    /// Returns all warnings that an admin should accept before the change.
     pub fn risks(&self) -> Vec<String> {
         self.shortages.iter().chain(&self.lost_protection).cloned().collect()
     }
@@ -69,8 +72,8 @@ pub fn is_root_served(map: &ClusterMapReply) -> bool {
 
 /// Returns the current policies of the root directory, as [`FlagChange::of`] needs them.
 ///
-/// The map's copy of the policies can be a few seconds old. This function uses that copy only if the root's shard
-/// does not reply, because disks must be removable while that shard is down.
+/// The map's copy of the policies can be a few seconds old. This function uses that copy only if the root's
+/// shard does not reply, because disks must be removable while that shard is down.
 pub async fn root_policies(client: &Client, map: &ClusterMapReply) -> Policies {
     if is_root_served(map)
         && let Ok(policies) = client.policies("/").await
@@ -97,7 +100,8 @@ pub fn cost_of_losses(map: &ClusterMapReply, losses: Option<u32>) -> Option<Stri
         .then(|| format!("Files would survive the loss of {}, and {}.", effect.survived(), effect.cost()))
 }
 
-/// Returns a warning if there are too few drives for this number of losses, so that part of its cost comes later.
+/// Returns a warning if there are too few drives for this number of losses, so that part of its cost comes
+/// later.
 pub fn later_cost_of_losses(map: &ClusterMapReply, losses: u32) -> Option<String> {
     (losses > LossesEffect::of(map, Some(losses)).after.parity).then(|| {
         format!(
@@ -108,7 +112,9 @@ pub fn later_cost_of_losses(map: &ClusterMapReply, losses: u32) -> Option<String
     })
 }
 
-/// Compares the target, or else the protection that new files get from the drives that work. Returns the end of a sentence about files.
+/// Describes the protection that is lost between `map` and `after`, as the end of a sentence about files.
+/// Compares the redundancy target if `of_all_files` is set, and otherwise the protection that new files get
+/// from the working drives.
 fn lost_protection(
     map: &ClusterMapReply,
     after: &ClusterMapReply,
@@ -143,7 +149,8 @@ fn fills_other_drives(map: &ClusterMapReply, after: &ClusterMapReply, policies: 
     follows_drives && loses_working_drive && before.free_bytes_with(&after, pool) == 0
 }
 
-/// Returns whether any failure domain has several drives. If none has, losing a domain is the same as losing one drive.
+/// Returns whether any failure domain has several drives. If none has, losing a domain is the same as losing
+/// one drive.
 fn has_shared_domain(map: &ClusterMapReply, pool: Pool) -> bool {
     let takes_blocks = |info: &&BlockServiceInfo| {
         pool.has(info.storage_class) && flags::writable(info.flags) && !info.read_only

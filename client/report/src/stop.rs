@@ -1,4 +1,4 @@
-//! Asks a cluster whether a host may stop. [`stopping`](crate::stopping) has the rule.
+//! Queries a cluster for whether a host may stop. The rule is in [`stopping`](crate::stopping).
 
 use std::ops::ControlFlow::{Break, Continue};
 use std::time::Duration;
@@ -9,10 +9,12 @@ use eggs_proto::pb;
 use crate::stopping::{Obstacle, StopCheck};
 use crate::{Result, Wait};
 
-/// How long [`obstacle_to_stop`] waits for an answer that is not known yet. That takes two heartbeats as a rule.
+/// How long [`obstacle_to_stop`] waits while the result is still uncertain. It is usually certain after two
+/// heartbeats.
 const KNOWN_WITHIN: Duration = Duration::from_secs(10);
 
-/// Why `host` must not stop now. `None`: it may. The answer includes the files that were written a moment ago.
+/// Returns why `host` must not stop now, or `None` if it may stop. The result takes into account files that
+/// were written just before the call.
 pub async fn obstacle_to_stop(client: &Client, host: &str) -> Result<Option<Obstacle>> {
     let mut check = StopCheck::new(host);
     let mut last = Some(Obstacle::Listening);
@@ -30,7 +32,7 @@ impl Wait<'_> {
         let mut check = StopCheck::new(host);
         let judge = |map: &pb::ClusterMapReply| match check.step(map) {
             None => Break(()),
-            // This happens at every call, and is over in a moment.
+            // Show no progress for this state, which occurs on every call and ends quickly.
             Some(Obstacle::Counting) if map.spans.as_ref().is_some_and(|spans| spans.shards_unknown == 0) => {
                 Continue(String::new())
             }

@@ -1,4 +1,4 @@
-//! The load of a cluster right now, summed by host, by user and in all.
+//! The current load of a cluster, summed by host, by user and in total.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -7,21 +7,21 @@ use eggs_client::{Activity, Client, Load};
 
 use crate::Result;
 
-/// What the clients do that report their activity. In each list, the most requests come first.
+/// The load of the clients that report their activity. Each list is sorted by request rate, highest first.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub struct Top {
     pub total: Load,
-    /// By the hosts that the clients run on.
+    /// The load summed by the host that the clients run on.
     pub hosts: Vec<(String, Load)>,
-    /// Empty in an open cluster, which does not tell users apart.
+    /// The load summed by user. Empty in an open cluster, which does not distinguish users.
     pub users: Vec<(String, Load)>,
-    /// Each mount and program.
+    /// The load of each mount and program.
     pub clients: Vec<Activity>,
 }
 
 impl Top {
-    /// Asks the registry. A closed cluster answers only admins.
+    /// Fetches the current activity from the registry. In a closed cluster only admins may do this.
     pub async fn read(client: &Client) -> Result<Top> {
         let mut clients = client.activity().await?;
         clients.sort_by(|a, b| busiest_first(&a.load, &b.load));

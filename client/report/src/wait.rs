@@ -1,4 +1,5 @@
-//! Waits for the cluster to finish a change. Each condition is beside the change that it belongs to.
+//! Waits for the cluster to finish a change. Each wait condition is defined in the module of the change that
+//! it belongs to.
 
 use std::fmt;
 use std::ops::ControlFlow::{self, Break, Continue};
@@ -10,7 +11,8 @@ use eggs_shuckle_core::repairs::{bytes, count};
 
 use crate::{Error, Result};
 
-/// One wait for the cluster. The cluster continues its work if the wait is dropped or times out.
+/// A single wait for the cluster to finish a change. The cluster continues its work if the wait is dropped or
+/// times out.
 pub struct Wait<'a> {
     pub(crate) client: &'a Client,
     timeout: Duration,
@@ -22,13 +24,14 @@ impl<'a> Wait<'a> {
         Wait { client, timeout, on_progress: Box::new(|_| ()) }
     }
 
-    /// Calls `on_progress` a few times a second with what is left, in words.
+    /// Calls `on_progress` a few times a second with a description of the remaining work.
     #[must_use]
     pub fn on_progress(self, on_progress: impl FnMut(&str) + Send + 'a) -> Wait<'a> {
         Wait { on_progress: Box::new(on_progress), ..self }
     }
 
-    /// Shows `judge` each new map until it breaks. It continues with what is left.
+    /// Calls `judge` with each new cluster map until it returns `Break`. `Continue` carries a description of
+    /// the remaining work.
     pub(crate) async fn until<T>(
         mut self,
         mut judge: impl FnMut(&pb::ClusterMapReply) -> ControlFlow<T, String>,

@@ -1,4 +1,4 @@
-//! The library against a whole cluster in this process.
+//! Tests the library against a whole cluster that runs in this process.
 
 use std::time::Duration;
 

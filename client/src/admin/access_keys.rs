@@ -52,12 +52,14 @@ impl NewAccessKey {
         NewAccessKey { root: Some(path.as_ref().to_vec()), ..self }
     }
 
-    /// The owner and the group of new files. Default: 0 and 0, which stands for those of the user if it has any.
+    /// The owner and the group of new files. Default: 0 and 0, which stands for those of the user if it has
+    /// any.
     pub fn owner(self, uid: u32, gid: u32) -> Self {
         NewAccessKey { owner: (uid, gid), ..self }
     }
 
-    /// The permission bits that new files and directories do not get, unless their directory has a default ACL. Default: 0o022.
+    /// The permission bits that new files and directories do not get, unless their directory has a default
+    /// ACL. Default: 0o022.
     pub fn umask(self, umask: u32) -> Self {
         NewAccessKey { umask: Some(umask & 0o777).filter(|umask| *umask != USUAL_UMASK), ..self }
     }
@@ -102,8 +104,9 @@ impl fmt::Debug for OpenAccessKey {
 
 /// # Administration: access keys
 impl Client {
-    /// Makes a key for a user, and returns it with its secret, which cannot be asked for again. Admins of the cluster may use
-    /// the calls here for every key, and other users for their own. A key that its user has made ends with that user's login.
+    /// Makes a key for a user, and returns it with its secret, which cannot be asked for again. Admins of the
+    /// cluster may use the calls here for every key, and other users for their own. A key that its user has
+    /// made ends with that user's login.
     pub async fn add_access_key(&self, user: &str, new: &NewAccessKey) -> Result<(AccessKey, String)> {
         let path = new.root.as_deref().unwrap_or(b"/");
         let mut id = format!("{ACCESS_KEY_PREFIX}{}", data_encoding::BASE32.encode(&random()?));
@@ -147,8 +150,8 @@ impl Client {
         Ok(keys.into_iter().map(from_wire).collect())
     }
 
-    /// For a client with the login of a gateway, or with the cluster secret. The empty id stands for unsigned requests. `None`: there is no
-    /// such key.
+    /// For a client with the login of a gateway, or with the cluster secret. The empty id stands for unsigned
+    /// requests. `None`: there is no such key.
     #[doc(hidden)]
     pub async fn open_access_key(&self, id: &str) -> Result<Option<OpenAccessKey>> {
         if !id.is_empty() && id != ANONYMOUS_HISTORY && !access_key_id(id) {
@@ -179,7 +182,8 @@ impl Client {
         })
     }
 
-    /// Has a client of [`connect_with_key`](Self::connect_with_key) show the pass of its key, which was opened again.
+    /// Has a client of [`connect_with_key`](Self::connect_with_key) show the pass of its key, which was
+    /// opened again.
     #[doc(hidden)]
     pub fn renew_pass(&self, key: &OpenAccessKey) {
         self.shared.take_pass(&key.pass);

@@ -1,7 +1,7 @@
 //! What clients ask of the cluster right now, for `eggsctl top`.
 //!
-//! Each client counts its own requests, and the registry lists the last report of each. So the services need no table of callers, but
-//! a client that does not report is not seen.
+//! Each client counts its own requests, and the registry lists the last report of each. So the services need
+//! no table of callers, but a client that does not report is not seen.
 
 use std::iter::Sum;
 use std::sync::{Arc, Weak};
@@ -35,7 +35,8 @@ pub struct Activity {
     pub host: String,
     pub program: Program,
     pub process: u32,
-    /// As in [`Identity::name`](crate::Identity::name): the registry sets it, not the client. `None` in an open cluster.
+    /// As in [`Identity::name`](crate::Identity::name): the registry sets it, not the client. `None` in an
+    /// open cluster.
     pub user: Option<String>,
     pub load: Load,
 }
@@ -104,14 +105,16 @@ impl Activity {
 
 /// # Administration: activity
 impl Client {
-    /// The clients that are busy now and [report](Self::report_activity) it. A closed cluster answers only admins.
+    /// The clients that are busy now and [report](Self::report_activity) it. A closed cluster answers only
+    /// admins.
     pub async fn activity(&self) -> Result<Vec<Activity>> {
         let list = self.shared.ask_registry(pb::ListActivity::default()).await?;
         Ok(list.activities.into_iter().map(Activity::from_wire).collect())
     }
 
-    /// Shows this client in `eggsctl top` until its last clone is dropped: a task reports to the registry every two seconds, unless the
-    /// client was idle, and [`close`](Self::close) reports the rest. Call this once, within a runtime.
+    /// Shows this client in `eggsctl top` until its last clone is dropped: a task reports to the registry
+    /// every two seconds, unless the client was idle, and [`close`](Self::close) reports the rest. Call this
+    /// once, within a runtime.
     pub fn report_activity(&self, host: &str, program: Program) {
         let is_mount = matches!(program, Program::Mount(_));
         let (Program::Mount(name) | Program::Named(name)) = program;
@@ -150,7 +153,8 @@ async fn send(shared: &Arc<Shared>, patience: Duration) {
     }
 }
 
-/// Begins the next period, and returns the report of the last one. `None` if the client was idle, or does not report.
+/// Begins the next period, and returns the report of the last one. `None` if the client was idle, or does not
+/// report.
 fn end_period(shared: &Shared) -> Option<pb::ReportActivity> {
     let mut reporter = shared.reporter.lock();
     let reporter = reporter.as_mut()?;

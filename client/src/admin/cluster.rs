@@ -1,4 +1,4 @@
-//! The cluster as a whole: its hosts and disks, its transactions, and jobs for the janitor.
+//! Cluster-wide administration: hosts, disks, transactions and janitor jobs.
 
 use eggs_proto::pb::block_service_client::BlockServiceClient;
 use eggs_proto::pb::registry_request;
@@ -15,15 +15,16 @@ const EDEN_PAGE: u32 = 1000;
 
 /// # Administration: hosts, disks and jobs
 impl Client {
-    /// Which host serves which groups, and the state of the disks, fresh from shuckle.
+    /// Fetches the current cluster map from shuckle (the registry). The map lists the groups that each host
+    /// serves and the state of each disk.
     pub async fn cluster_map(&self) -> Result<pb::ClusterMapReply> {
         let map = self.shared.fetch_map(self.shared.options.timeout).await?;
         self.shared.learn(&map);
         Ok(map)
     }
 
-    /// The state of every shard, as the shard itself reports it, in order of shards. If one does not answer,
-    /// its entry has the error.
+    /// Returns the state that each shard reports, in shard order. If a shard does not reply, its entry
+    /// contains the error.
     pub async fn shard_states(&self) -> Result<Vec<ShardState>> {
         self.cluster_map().await?;
         let asks = stream::iter(ShardId::all()).map(|shard| async move {
@@ -33,7 +34,7 @@ impl Client {
         Ok(asks.buffered(SHARDS_IN_FLIGHT).collect().await)
     }
 
-    /// The figures of all block services, as they report them, by address.
+    /// Returns the statistics that the block services report, grouped by address.
     pub async fn block_stats(&self) -> Result<Vec<(String, Result<Vec<pb::BlockServiceStats>>)>> {
         self.cluster_map().await?;
         let asks = stream::iter(self.shared.map().block_peers()).map(|peer| async move {
@@ -71,22 +72,23 @@ impl Client {
         self.shared.tell_registry(registry_request::Op::SetFlags(flags)).await
     }
 
-    /// Starts a check of all blocks on these disks. The janitor repairs the bad ones. Each disk has a `scrub` in the map until that has ended.
-    /// Needs an admin or [`crate::Options::secret`].
+    /// Starts a scrub, which verifies all blocks on these disks. The janitor repairs the bad blocks. Each
+    /// disk has a `scrub` entry in the cluster map until its scrub ends. Requires an admin or
+    /// [`crate::Options::secret`].
     pub async fn scrub_disks(&self, services: &[u64]) -> Result<()> {
         let scrub = pb::ScrubDisks { block_services: services.to_vec(), progress: None };
         self.shared.tell_registry(registry_request::Op::ScrubDisks(scrub)).await
     }
 
-    /// Removes disks from the list. Refused unless they are decommissioned and gone, and the janitor has
-    /// found them empty.
+    /// Removes disks from the registry. Fails unless the disks are decommissioned and offline, and the
+    /// janitor has found them empty.
     pub async fn forget_block_services(&self, services: &[u64]) -> Result<()> {
         let forget = pb::ForgetBlockServices { block_services: services.to_vec() };
         self.shared.tell_registry(registry_request::Op::ForgetBlockServices(forget)).await
     }
 
-    /// Gives the janitor a job: to store every file below a directory as the policies are now. `path` is only
-    /// for people. If there is such a job for the directory already, that one is returned.
+    /// Creates a janitor job that rewrites every file below a directory according to the current policies.
+    /// `path` is only used for display. If the directory already has a restripe job, returns that job.
     pub async fn put_restripe(&self, directory: InodeId, path: &str) -> Result<pb::Job> {
         let kind = pb::JanitorTaskKind::JanitorTaskRestripe.into();
         let path = path.to_owned();
@@ -94,12 +96,12 @@ impl Client {
         self.shared.ask_registry(job).await
     }
 
-    /// Ends a job. What it has done stays done.
+    /// Cancels a job. Work that the job has already done is not undone.
     pub async fn cancel_job(&self, id: u64) -> Result<pb::Job> {
         self.shared.ask_registry(pb::PutJob { id, cancel: true, ..pb::PutJob::default() }).await
     }
 
-    /// The files of one shard that are being written.
+    /// Lists the eden files (files that are still being written) of one shard.
     #[doc(hidden)]
     pub async fn eden_files(&self, shard: u8) -> Result<Vec<pb::EdenFile>> {
         let shard = ShardId(shard);

@@ -1,4 +1,4 @@
-//! What has happened to the cluster, and who has changed it.
+//! The cluster's event log and audit log.
 
 use eggs_proto::names::mount_text;
 use eggs_proto::{BlockServiceId, Time, pb};
@@ -6,60 +6,64 @@ use eggs_proto::{BlockServiceId, Time, pb};
 use crate::Client;
 use crate::error::Result;
 
-/// A part of a list whose newest item comes first.
+/// One page of a list that is sorted newest first.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct HistoryPage<T> {
     pub items: Vec<T>,
-    /// Pass this as `before` for the older items. `None` on the last page.
+    /// The value to pass as `before` to get the next older items. `None` on the last page.
     pub next: Option<u64>,
 }
 
-/// Something that happened to the cluster.
+/// An entry in the cluster's event log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ClusterEvent {
-    /// Counts up in the order in which the events were stored.
+    /// Sequence number, which increases in the order in which the events were stored.
     pub id: u64,
     pub at: Time,
-    /// That of a [`Problem`], or `host_added`, `disks_added` or `upgraded`. Later versions may add kinds.
+    /// The kind of a [`Problem`], or one of `host_added`, `disks_added` and `upgraded`. Later versions may
+    /// add kinds.
     pub kind: String,
     /// `info`, `warning` or `critical`.
     pub severity: &'static str,
-    /// The problem of this kind, host and disk is over.
+    /// Whether this event marks the end of the problem with the same kind, host and disk.
     pub ended: bool,
     pub host: Option<String>,
     pub disk: Option<BlockServiceId>,
-    /// One line for people.
+    /// A one-line, human-readable description.
     pub text: String,
 }
 
-/// Something that is wrong with the cluster now, or that is under way.
+/// A current problem of the cluster, or an operation in progress.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Problem {
-    /// The kind of a finding of `eggsctl doctor`, as in `host_down`, or the state `degraded` or `unavailable`.
+    /// The kind of an `eggsctl doctor` finding, such as `host_down`, or the state `degraded` or
+    /// `unavailable`.
     pub kind: String,
     pub host: Option<String>,
     pub disk: Option<BlockServiceId>,
-    /// When the registry first saw it.
+    /// When the registry first noticed the problem.
     pub since: Time,
 }
 
-/// A change that somebody has made to the cluster.
+/// An audit log entry, which records a change to the cluster and who made it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct AuditEntry {
     pub id: u64,
     pub at: Time,
-    /// A login, `local user`, `cluster secret`, or `anybody` in an open cluster.
+    /// The author of the change: a login name, `local user`, `cluster secret`, or `anybody` in an open
+    /// cluster.
     pub user: String,
     /// The IP address that the request came from, if it is known.
     pub address: Option<String>,
-    /// As in `add_user`.
+    /// The name of the operation, such as `add_user`.
     pub operation: String,
     pub object: String,
-    /// It comes from [`Client::note_in_audit_log`], so operation and object are the words of the user's program.
+    /// Whether the entry was added with [`Client::note_in_audit_log`]. If so, the user's program supplied the
+    /// operation and the object.
     pub reported: bool,
 }
 
@@ -85,14 +89,16 @@ impl ClusterEvent {
 
 /// # Administration: events and the audit log
 impl Client {
-    /// The newest events with ids below `before`: at most `limit`, which counts as 1 to 500. The registry keeps the last 5,000.
+    /// Returns up to `limit` of the newest events with ids below `before`. `limit` is clamped to between 1
+    /// and 500. The registry keeps the last 5,000 events.
     pub async fn events(&self, before: Option<u64>, limit: u32) -> Result<HistoryPage<ClusterEvent>> {
         let list = pb::ListEvents { before: before.map_or(0, |id| id.max(1)), limit };
         let page = self.shared.ask_registry(list).await?;
         Ok(HistoryPage::of(page.events.into_iter().map(ClusterEvent::from_wire), page.next))
     }
 
-    /// The present problems, the oldest first. A problem is listed a few seconds after the cluster map shows it.
+    /// Returns the current problems, oldest first. A problem is listed a few seconds after the cluster map
+    /// shows it.
     pub async fn problems(&self) -> Result<Vec<Problem>> {
         let list = self.shared.ask_registry(pb::ListProblems {}).await?;
         let events = list.events.into_iter().map(ClusterEvent::from_wire);
@@ -101,7 +107,9 @@ impl Client {
             .collect())
     }
 
-    /// As [`events`](Self::events), of the last 10,000 changes by the cluster's admins, and as many by others. A closed cluster answers only admins.
+    /// Returns a page of the audit log, with the same paging as [`events`](Self::events). The log keeps the
+    /// last 10,000 changes by cluster admins and the last 10,000 by other users. In a closed cluster, only
+    /// admins may read it.
     pub async fn audit_log(&self, before: Option<u64>, limit: u32) -> Result<HistoryPage<AuditEntry>> {
         let list = pb::ListAudit { before: before.map_or(0, |id| id.max(1)), limit };
         let page = self.shared.ask_registry(list).await?;
@@ -112,8 +120,9 @@ impl Client {
         Ok(HistoryPage::of(page.entries.into_iter().map(entry), page.next))
     }
 
-    /// Adds a change that this client has made to the audit log, under its own name. The registry adds its own changes itself.
-    /// `operation` is a word such as `set_quota`, and a long `object` is cut. A closed cluster allows this only to admins.
+    /// Records a change made by this client in the audit log, under the client's own name. Changes to the
+    /// registry are recorded automatically. `operation` is a single word such as `set_quota`, and a long
+    /// `object` is truncated. In a closed cluster, only admins may call this.
     pub async fn note_in_audit_log(&self, operation: &str, object: &str) -> Result<()> {
         let note = pb::NoteChange {
             operation: operation.to_owned(),
@@ -123,8 +132,9 @@ impl Client {
         self.shared.ask_registry(note).await.map(drop)
     }
 
-    /// The same for a change on a shard, unless the shard has recorded it. It does for the logins of a closed cluster, from level 4 on. The
-    /// change was made even if the note is lost.
+    /// Records a change to a shard in the audit log, unless the shard has already recorded it. From level 4
+    /// on, shards record the changes made by logins in a closed cluster. Errors are ignored, because the
+    /// change has been made even if the log entry is lost.
     #[doc(hidden)]
     pub async fn note_unless_recorded(&self, operation: &str, object: &str) {
         let is_recorded =

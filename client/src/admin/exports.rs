@@ -6,21 +6,22 @@ use eggs_proto::{InodeId, Time, pb};
 use crate::Client;
 use crate::error::{ClientError, Result};
 
-/// A directory whose files the janitor keeps in a bucket, under their own paths.
+/// A directory whose files the janitor mirrors to a bucket, with their paths as keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Export {
     pub id: u64,
     pub directory: InodeId,
-    /// Where the janitor last saw the directory.
+    /// The path at which the janitor last saw the directory.
     pub path: String,
-    /// As in `s3://bucket/prefix`.
+    /// The destination, such as `s3://bucket/prefix`.
     pub bucket: String,
-    /// The bucket has the directory as it was at this time, and perhaps some later changes. `None`: the first copy has not ended.
+    /// The bucket contains the directory as of this time, and possibly some later changes. `None` until the
+    /// first copy has finished.
     pub complete_at: Option<Time>,
-    /// Why the janitor's last attempt has failed, or which files the bucket lacks.
+    /// Why the janitor's last attempt failed, or which files are missing from the bucket.
     pub problem: Option<String>,
-    /// Files and directories whose paths cannot be keys, as of `complete_at`.
+    /// Files and directories whose paths are not valid object keys, as of `complete_at`.
     pub names_left_out: LeftOut,
     /// Symlinks and special files, as of `complete_at`.
     pub links_left_out: LeftOut,
@@ -28,12 +29,12 @@ pub struct Export {
     pub attributes_left_out: LeftOut,
 }
 
-/// Entries of an exported tree that the bucket lacks, or has only in part.
+/// Entries of an exported tree that are missing from the bucket, or only partly exported.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LeftOut {
     pub count: u64,
-    /// Up to ten of them, from the top of the export, as text for people.
+    /// Up to ten of the entries, as human-readable paths relative to the exported directory.
     pub paths: Vec<String>,
 }
 
@@ -66,12 +67,13 @@ impl From<pb::Export> for Export {
 
 /// # Administration: exports
 impl Client {
-    /// The oldest first.
+    /// Lists the exports, oldest first.
     pub async fn exports(&self) -> Result<Vec<Export>> {
         Ok(self.list_exports().await?.into_iter().map(Export::from).collect())
     }
 
-    /// Has the janitor mirror a directory to a bucket, with the janitor's credentials. Only admins may do this.
+    /// Makes the janitor mirror a directory to a bucket, using the janitor's credentials. Only admins may do
+    /// this.
     pub async fn add_export(&self, path: impl AsRef<[u8]>, bucket: &str) -> Result<Export> {
         let directory = self.directory(path).await?;
         let path = directory.text.replace(char::is_control, "?");
@@ -85,12 +87,13 @@ impl Client {
         .await
     }
 
-    /// Ends an export. Its objects stay in the bucket. Only admins may do this.
+    /// Removes an export. The exported objects stay in the bucket. Only admins may do this.
     pub async fn remove_export(&self, id: u64) -> Result<Export> {
         self.change_export(Change::Remove(id)).await
     }
 
-    /// The addresses that the cluster itself writes to: those of its buckets and of its exports.
+    /// Returns the addresses of all buckets that the cluster writes to, both as block services and as export
+    /// destinations.
     pub async fn used_buckets(&self) -> Result<Vec<String>> {
         let map = self.cluster_map().await?;
         let exports = if map.level >= eggs_proto::limits::LEVEL_TIERS {

@@ -1,18 +1,19 @@
-//! fsck: checks every invariant that the cluster can check of itself, while it serves.
+//! Online fsck: checks every invariant that the cluster can verify by itself, while it is in use.
 //!
-//! The shards check their rows, each on one view of its state. What takes several shards is checked here ([`survey`]): whether the owner
-//! of each directory has a name for it and no other directory has one ([`names`]), whether its way up leads to the root, and whether the
-//! transactions that hold locks still run. A cluster may have billions of directories, so they are not kept in memory. The only
-//! thing that fsck mends is [`loans`].
+//! Each shard checks its own rows, on a single view of its state. Invariants that span shards are checked
+//! here ([`survey`]): that each directory has a name in its owner (parent) and in no other directory
+//! ([`names`]), that its chain of owners leads to the root, and that the transactions holding locks are still
+//! running. A cluster may have billions of directories, so they are not kept in memory. The only thing that
+//! fsck repairs is [`loans`].
 //!
-//! A tree that changes while it is looked at looks wrong in places. So what is suspected is looked at again until it is right, or has been
-//! wrong for longer than any operation leaves it so.
+//! A tree that changes during the scan appears inconsistent in places. Each suspected problem is therefore
+//! rechecked until it disappears, or has lasted longer than any operation could explain.
 //!
-//! To be wrong at each look is not enough: two directories that are exchanged all the time are between their
-//! parents at many looks. A suspicion stays only if it was wrong from the first look to the last without a
-//! break, and if the past says so. Names must be the ones of the first look, and their instants of creation
-//! distinguish them from others at the same place. A directory has no name only if its owner had none for it
-//! at any instant since fsck began.
+//! Failing every recheck is not enough: two directories that are constantly exchanged are often caught
+//! between their parents. A suspicion is only reported if history shows that it held without interruption
+//! from the first check to the last. The names must be the same as in the first check, and their creation
+//! times distinguish them from other names at the same place. A directory only counts as having no name if
+//! its owner had no name for it at any instant since fsck began.
 
 pub(crate) mod loans;
 mod names;
@@ -37,17 +38,18 @@ use crate::names::path::Path;
 use crate::names::walk::{Start, Want};
 use crate::types::{FsckFinding, FsckProgress, FsckReport, ListOptions};
 
-/// Directories that are listed in parallel; in a [`survey`], of each shard.
+/// Number of directories that are listed in parallel. In a [`survey`], the limit applies to each shard.
 const DIRECTORIES_IN_FLIGHT: usize = 16;
-/// Findings kept; a cluster with more has one problem, not many.
+/// Maximum number of findings to keep. More findings than this point to one common cause.
 const FINDINGS_MAX: usize = 10_000;
-/// The pauses between looks at a suspicion, in milliseconds; it has to hold each time. A step of a transaction is
-/// repeated after 5 seconds without an answer: together they are longer than any operation takes while all shards are led.
+/// Pauses between the checks of a suspicion, in milliseconds. The suspicion must hold at every check. A
+/// transaction step is retried after 5 seconds without a reply, so the pauses add up to more than any
+/// operation takes while every shard has a leader.
 const PAUSES_MS: [u64; 6] = [0, 300, 700, 2000, 4000, 6000];
-/// Directories above suspicious ones that are remembered as right.
+/// Maximum number of ancestors of suspicious directories that are cached as already checked.
 const SETTLED_MAX: usize = 1 << 20;
 
-/// A name of a directory.
+/// A directory entry that points to a directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Edge {
     directory: InodeId,
@@ -58,17 +60,18 @@ struct Edge {
 /// Whether a directory's owner has a name for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Named {
-    /// One that leads to it since then.
+    /// The owner has a name that has pointed to the directory since this time.
     Since(Time),
-    /// One that died since fsck began: it is being moved, or removed.
+    /// The owner had a name that was removed after fsck began, so the directory is being moved or deleted.
     Before,
     Never,
 }
 
-/// The way from a directory up into a loop: each owner, and since when its name leads to the one below.
+/// The path from a directory up into a loop: each owner, with the creation time of its entry for the
+/// directory below.
 type Chain = Vec<(InodeId, Time)>;
 
-/// What looks wrong.
+/// A suspected inconsistency, which is rechecked before it is reported.
 #[derive(Debug, PartialEq)]
 enum Suspicion {
     Orphan(InodeId),
@@ -81,16 +84,17 @@ enum Suspicion {
 
 /// # Administration: fsck
 impl Client {
-    /// Checks every shard's invariants, and then the tree. Finds directories that have another owner
-    /// than the directory they are found in, directories that no name leads to, and locks of transactions
-    /// that are over. The cluster may be in use.
+    /// Checks every shard's invariants, and then the directory tree. Finds directories whose owner differs
+    /// from the directory that contains them, directories that have no name, and locks held by transactions
+    /// that have ended. The cluster may be in use.
     ///
-    /// As far as the caller's role allows, it also makes missing loans of shared contents again, and ends those that no file needs.
+    /// If the caller's role allows, also restores missing loans of shared contents, and releases the loans
+    /// that no file needs.
     pub async fn fsck(&self, progress: impl FnMut(FsckProgress) + Send) -> Result<FsckReport> {
         Ok(self.fsck_with_loans(progress).await?.0)
     }
 
-    /// As [`Client::fsck`], and says what it has found of shared contents.
+    /// Like [`Client::fsck`], but also returns the results of checking shared contents.
     pub async fn fsck_with_loans(
         &self,
         mut progress: impl FnMut(FsckProgress) + Send,
@@ -124,7 +128,8 @@ impl Client {
                         loans.mend(of_loans, &mut report).await?;
                         suspicions.extend(self.suspect(of_names).await?);
                     }
-                    // So much is wrong, or has changed meanwhile, that it takes a pass for each part of the edges.
+                    // There are too many inconsistencies or concurrent changes for one pass, so split the
+                    // edges into parts and check each part in its own pass.
                     None => shares.extend(share.split()),
                 }
                 let (held, more) = self.what_stays(suspicions, began).await?;
@@ -133,14 +138,15 @@ impl Client {
             }
             loans.is_whole &= shares.is_empty();
             let loans = loans.end(&mut report).await?;
-            // A directory without a name may be in a loop, too, and is reported once.
+            // A directory without a name may also be in a loop. Report it only once.
             let mut lost = BTreeSet::new();
             stays.retain(|suspicion| match suspicion {
                 Suspicion::Orphan(id) | Suspicion::Loop(id, _) => lost.insert(*id),
                 _ => true,
             });
-            // What is below a lost directory was counted as reached, since owners lead up from there to the root. If the pass that counts
-            // again fails, these numbers stay too high, but the findings are not lost.
+            // Directories below a lost directory were counted as reachable, because their owners lead up to
+            // the root, so count again. If that pass fails, the counts stay too high, but the findings are
+            // kept.
             if stays.iter().any(|suspicion| matches!(suspicion, Suspicion::Orphan(_)))
                 && let Ok(survey) = self.survey(Share::ALL, &lost, progress).await
             {
@@ -161,15 +167,16 @@ impl Client {
         })
     }
 
-    // ---- certainty ----
+    // ---- confirming suspicions ----
 
-    /// `None`: it is gone.
+    /// Returns the owner (parent) of a directory, or `None` if the directory was deleted.
     async fn owner_of(&self, directory: InodeId) -> Result<Option<InodeId>> {
         let metadata = if_found(self.stat_inode(directory).await)?;
         Ok(metadata.and_then(|metadata| metadata.parent).filter(|parent| !parent.is_null()))
     }
 
-    /// Whether a name leads to the directory, and has all the time. One that stays locked is taken to lead where it did.
+    /// Returns whether `edge` still points to `child`, and has not been replaced in the meantime. An edge
+    /// that stays locked is assumed to be unchanged.
     async fn leads_to(&self, edge: &Edge, child: InodeId) -> Result<bool> {
         let path = Path { names: vec![edge.name.clone()] };
         let what = edge.directory.to_string();
@@ -181,7 +188,8 @@ impl Client {
         }
     }
 
-    /// Those that hold each time they are looked at, and how many were looked at only once.
+    /// Rechecks the suspicions after each pause. Returns the suspicions that held every time, and the number
+    /// that were dropped for exceeding `FINDINGS_MAX`.
     async fn what_stays(
         &self,
         mut suspicions: Vec<Suspicion>,
@@ -204,7 +212,8 @@ impl Client {
         Ok((suspicions, left_out))
     }
 
-    /// What it is by now; `None`: it is right, or another one than it was.
+    /// Rechecks a suspicion and returns its current form. Returns `None` if the problem has disappeared or is
+    /// no longer the same problem.
     async fn look_again(
         &self,
         suspicion: Suspicion,
@@ -216,14 +225,16 @@ impl Client {
         };
         let now = self.lead_to(id, began, settled).await?;
         Ok(now.filter(|now| match (&suspicion, now) {
-            // All names of the loop were there at one instant if each is there at two looks.
+            // If each name in the loop is present at two checks, then all of them existed at the same
+            // instant.
             (Suspicion::Loop(_, before), Suspicion::Loop(_, now)) => before == now,
             _ => true,
         }))
     }
 
-    /// Climbs from a directory that was not reached: the root, nowhere, or round. What it passes and has nothing to say of is
-    /// `settled` for the others of this look: in a deep tree each would climb all of it.
+    /// Follows the owners of an unreachable directory until they reach the root, end, or form a loop.
+    /// Directories that are passed without a finding are added to `settled`, where the other checks of this
+    /// round stop. Otherwise each check would climb the whole of a deep tree.
     async fn lead_to(
         &self,
         id: InodeId,
@@ -237,18 +248,19 @@ impl Client {
             if !seen.insert(at) {
                 return Ok(Some(Suspicion::Loop(id, chain)));
             }
-            // Removed by now; what is below a removed one is said of that itself.
+            // The directory has been removed. Anything left below a removed directory gets its own finding.
             let Some(owner) = self.owner_of(at).await? else { break };
             match self.named(at, owner, began).await {
                 Ok(Named::Since(created_at)) => chain.push((owner, created_at)),
                 Ok(Named::Before) => break,
-                // Of a lost tree only its top is said.
+                // Report only the top directory of a lost tree.
                 Ok(Named::Never) if at == id => return Ok(Some(Suspicion::Orphan(id))),
                 Ok(Named::Never) => {
                     seen.remove(&at);
                     break;
                 }
-                // It may be named there: that the owner cannot be listed is said of the owner.
+                // The owner may still have a name for the directory. The failure to list the owner is a
+                // separate finding.
                 Err(error) if is_of_one(&error) => break,
                 Err(error) => return Err(error),
             }
@@ -262,10 +274,10 @@ impl Client {
         Ok(None)
     }
 
-    /// Whether a name in `owner` leads to the directory, or did since fsck began.
+    /// Returns whether a name in `owner` points to the directory, or has done so since fsck began.
     ///
-    /// A directory has its new owner after its new name, and an exchange takes its old one at the instant of that: for as
-    /// long as that takes, what it is owned by has no name for it any more.
+    /// A moved directory gets its new name before its new owner, and an exchange removes the old name at the
+    /// same instant. In between, the recorded owner no longer has a name for the directory.
     async fn named(&self, id: InodeId, owner: InodeId, began: Time) -> Result<Named> {
         let living = ListOptions::default();
         let dead = ListOptions { dead: true, since: began, ..ListOptions::default() };
@@ -292,7 +304,7 @@ impl Client {
             },
             Suspicion::NotListed(id, _) => match self.list_whole(*id, drop).await {
                 Ok(()) => Ok(false),
-                // One that was removed since has no owner.
+                // A directory that has been removed in the meantime has no owner.
                 Err(error) if is_of_one(&error) => Ok(!matches!(self.owner_of(*id).await, Ok(None))),
                 Err(error) => Err(error),
             },
@@ -306,7 +318,7 @@ impl Client {
 
     async fn is_locked(&self, shard: ShardId, lock: &pb::HeldLock) -> Result<bool> {
         if lock.name.is_empty() || lock.died_at != 0 {
-            // Of a directory, or a dead name, only its shard's check tells.
+            // Only the shard's check reports locks on a directory or on a dead name.
             let mut cursor = Bytes::new();
             loop {
                 let page = self.check_page(shard, &cursor).await?;
@@ -323,7 +335,7 @@ impl Client {
         Ok(walked.is_ok_and(|reply| reply.locked_by == lock.transaction))
     }
 
-    /// Invariant, place and message.
+    /// Describes a suspicion as a finding: the invariant, the location and the message.
     async fn words(
         &self,
         suspicion: &Suspicion,
@@ -370,12 +382,12 @@ impl Client {
     }
 }
 
-/// The cluster answers, but not about this one.
+/// Returns whether the error concerns only the requested item, and the cluster is otherwise responding.
 fn is_of_one(error: &ClientError) -> bool {
     matches!(error, ClientError::Refused { .. } | ClientError::Protocol(_))
 }
 
-/// The shard cannot read a row that it was asked about. Its check reports that row.
+/// Returns whether the shard failed to read a requested row. The shard's own check reports that row.
 fn is_unreadable(error: &ClientError) -> bool {
     error.refusal() == Some(Refusal::Other)
 }

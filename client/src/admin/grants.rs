@@ -1,4 +1,4 @@
-//! Rights for directories.
+//! Grants, which give users access rights to directories.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,43 +14,48 @@ use crate::admin::users::ClusterRole;
 use crate::error::{ClientError, Refusal, Result};
 use crate::types::UserRole;
 
-/// A revoke must work while a shard is down. After this time, it goes by the paths that the registry has stored.
+/// Timeout for resolving the path in a revoke, which must work while a shard is down. After the timeout, the
+/// revoke uses the paths stored in the registry.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A user's role in a directory and everything below it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Grant {
-    /// `group:NAME` for a group.
+    /// The user's name, or `group:NAME` for a group.
     pub user: String,
-    /// The grant stays with the directory when that is moved.
+    /// The directory that the grant applies to. The grant follows the directory when it is moved.
     pub directory: InodeId,
-    /// The path that the directory had when it was last granted to anybody. Empty if it has more than 1,024 bytes.
+    /// The directory's path at the time of the most recent grant on it, to any user. Empty if the path is
+    /// longer than 1,024 bytes.
     pub path: Vec<u8>,
     pub role: UserRole,
-    /// The janitor has marked and checked the whole tree. Until then, the user is refused what it has not reached.
+    /// Whether the janitor has marked and checked the whole tree. Until then, the user is denied access to
+    /// the parts that the janitor has not reached.
     pub is_ready: bool,
-    /// For people: the files that share contents with files outside the directory, and that the janitor could not rewrite.
+    /// A human-readable description of the files that share contents with files outside the directory, and
+    /// that the janitor could not rewrite.
     pub unchecked_files: Option<String>,
 }
 
 impl Grant {
-    /// The name of the group, if it is a group that has the grant.
+    /// Returns the group's name if this is a grant to a group.
     pub fn group(&self) -> Option<&str> {
         self.user.strip_prefix(GROUP_PREFIX)
     }
 }
 
-/// What lets a user do more in a directory than its own grant there ([`Client::wider_right`]).
+/// A right that gives a user more access to a directory than the user's own grant on it
+/// ([`Client::wider_right`]).
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum WiderRight {
     InCluster(UserRole),
-    /// Of the user on a directory above, or of one of its groups.
+    /// A grant to the user on an ancestor directory, or a grant to one of the user's groups.
     Granted(Grant),
 }
 
-/// As in "ann is …".
+/// Formats the right so that it completes a sentence such as "ann is …".
 impl fmt::Display for WiderRight {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -65,8 +70,9 @@ impl fmt::Display for WiderRight {
 
 /// # Administration: grants
 impl Client {
-    /// Gives a user a role in a directory, or changes that role. The same grant again has the tree marked again. `group:NAME` names a group,
-    /// here and in all calls that follow. The cluster must be closed. Needs an admin of the cluster or of the directory.
+    /// Gives a user a role in a directory, or changes that role. Repeating a grant makes the janitor mark the
+    /// tree again. `group:NAME` names a group, in this and all other grant methods. The cluster must be
+    /// closed. Requires an admin of the cluster or of the directory.
     pub async fn grant(&self, user: &str, path: impl AsRef<[u8]>, role: UserRole) -> Result<Grant> {
         let directory = self.directory(&path).await?.inode();
         let path = stored_path(path.as_ref());
@@ -75,8 +81,9 @@ impl Client {
         grant.ok_or_else(|| ClientError::not_found(format_args!("the grant of {user}")))
     }
 
-    /// Ends a grant, also for programs that are running, within seconds. It is the grant on the directory that has `path` now. If there is
-    /// no such grant, or a shard does not answer, it is the only [`Grant`] with this path.
+    /// Revokes the grant on the directory that is currently at `path`. This takes effect within seconds, even
+    /// for running programs. If that directory has no grant, or a shard does not reply, revokes the [`Grant`]
+    /// with this stored path, provided that there is only one.
     pub async fn revoke(&self, user: &str, path: impl AsRef<[u8]>) -> Result<()> {
         let grants = self.direct_grants(user).await?;
         let path = path.as_ref();
@@ -104,7 +111,8 @@ impl Client {
         self.set_grant(user, directory, stored, pb::UserRole::None.into()).await
     }
 
-    /// As [`revoke`](Self::revoke), for the grant with this [`Grant::directory`]. It asks no shard.
+    /// Like [`revoke`](Self::revoke), but identifies the grant by its [`Grant::directory`]. Does not contact
+    /// any shard.
     pub async fn revoke_inode(&self, user: &str, directory: InodeId) -> Result<()> {
         let grant = self.grants(Some(user)).await?.into_iter().find(|grant| grant.directory == directory);
         // The path is for the audit log.
@@ -112,8 +120,8 @@ impl Client {
         self.set_grant(user, directory, path, pb::UserRole::None.into()).await
     }
 
-    /// The highest role that a user has in a directory by other means than its own grant there, if that is more than `role`. The admin
-    /// of a directory learns nothing of the grants above it.
+    /// Returns the highest right that a user has in a directory apart from the user's own grant on it, if
+    /// that right exceeds `role`. Grants above a directory are not revealed to that directory's admin.
     pub async fn wider_right(
         &self,
         user: &str,
@@ -138,18 +146,19 @@ impl Client {
         Ok(widest.filter(|(widest, _)| rank(*widest) > role.map_or(0, rank)).map(|(_, right)| right))
     }
 
-    /// Without those of its groups.
+    /// Returns a user's grants, without the grants of the user's groups.
     async fn direct_grants(&self, user: &str) -> Result<Vec<Grant>> {
         let mut grants = self.grants(Some(user)).await?;
         grants.retain(|grant| grant.user == user);
         Ok(grants)
     }
 
-    /// The grants of this client's user and those that it may change, by user and path. That is all of them for an admin of the cluster.
+    /// Returns the grants of this client's user and the grants that the user may change, sorted by user and
+    /// path. A cluster admin gets all grants.
     pub async fn visible_grants(&self) -> Result<Vec<Grant>> {
         let mut grants = self.own_grants().await?;
         let is_admin = self.login().is_none() || self.role() == Some(UserRole::Admin);
-        // The cluster would log a refusal.
+        // Skip a request that the cluster would reject and log.
         if !is_admin && grants.iter().all(|grant| grant.role != UserRole::Admin) {
             return Ok(grants);
         }
@@ -164,18 +173,19 @@ impl Client {
         Ok(grants)
     }
 
-    /// The grants of one user with its groups, or of all, by user and path. Only admins may ask, and those of directories get only the
-    /// grants there.
+    /// Returns the grants of one user and that user's groups, or of all users, sorted by user and path. Only
+    /// admins may call this, and directory admins get only the grants in their directories.
     pub async fn grants(&self, user: Option<&str>) -> Result<Vec<Grant>> {
         self.list_grants(pb::ListGrants { user: user.unwrap_or_default().to_owned(), own: false }).await
     }
 
-    /// The grants of this client's user and of its groups, by user and path. So a directory may come twice.
+    /// Returns the grants of this client's user and of the user's groups, sorted by user and path. A
+    /// directory may therefore appear more than once.
     pub async fn own_grants(&self) -> Result<Vec<Grant>> {
         self.list_grants(pb::ListGrants { user: String::new(), own: true }).await
     }
 
-    /// All areas, by number. Needs the cluster secret.
+    /// Returns all areas (trees with grants), sorted by number. Requires the cluster secret.
     #[doc(hidden)]
     pub async fn areas(&self) -> Result<Vec<pb::Area>> {
         if !self.shared.map().has_level_placeholders {
@@ -184,7 +194,8 @@ impl Client {
         Ok(self.shared.ask_registry(pb::ListAreas {}).await?.areas)
     }
 
-    /// Reports that an area is marked or cleared, as `done` has asked for. Needs the cluster secret.
+    /// Reports that an area has been marked or cleared, as the state `done` requested. Requires the cluster
+    /// secret.
     #[doc(hidden)]
     pub async fn finish_area(&self, number: u64, done: pb::AreaState) -> Result<()> {
         self.shared
@@ -233,7 +244,7 @@ pub(super) fn from_wire(pb::Grants { grants, areas, .. }: pb::Grants) -> Vec<Gra
     grants
 }
 
-/// A path as the registry keeps it.
+/// Normalizes a path to the form that the registry stores.
 pub(super) fn stored_path(path: &[u8]) -> Vec<u8> {
     let names = path.split(|&byte| byte == b'/').filter(|name| !name.is_empty()).collect::<Vec<_>>();
     let path = [&b"/"[..], &names.join(&b'/')].concat();

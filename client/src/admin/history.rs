@@ -11,95 +11,101 @@ use crate::{Client, Program};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum HistoryRange {
-    /// In steps of 15 s. It begins again when the registry gets another leader, or restarts.
+    /// The last hour, in steps of 15 s. This history is reset when the registry changes leader or restarts.
     Hour,
-    /// 31 days in steps of an hour. It is durable, but for the last minute of traffic.
+    /// The last 31 days, in steps of an hour. This history is durable, except for the last minute of traffic.
     Month,
 }
 
-/// The traffic and the space of a cluster, step by step until now.
+/// A time series of a cluster's traffic and space usage, up to the present.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub struct ClusterHistory {
     /// The beginning of the first step.
     pub start: Time,
     pub step: Duration,
-    /// One for each step, the oldest first. `None`: nothing was recorded, as while the cluster did not run.
+    /// One sample per step, oldest first. A sample is `None` if nothing was recorded, for example while the
+    /// cluster was not running.
     pub samples: Vec<Option<HistorySample>>,
-    /// All samples as one, with the latest usage.
+    /// The sum of all samples, with the latest usage.
     pub total: HistorySample,
-    /// Only of the month, and only with a day of history.
+    /// Forecast of space usage. Only present for the month range, and once there is a day of history.
     pub forecast: Option<Forecast>,
 }
 
-/// What the daemons have counted in a time.
+/// The daemons' counters for one time interval.
 #[derive(Debug, Clone, Copy, PartialEq)]
 #[non_exhaustive]
 pub struct HistorySample {
-    /// How much of the time was recorded. Divide by this for a rate.
+    /// How much of the interval was recorded. Divide a counter by this duration to get a rate.
     pub covered: Duration,
-    /// Of blocks on disks, with parity and repairs. Tiny files are stored with their metadata, and do not count.
+    /// Bytes of blocks read from disks, including parity and repairs. Tiny files are stored with their
+    /// metadata, and do not count.
     pub read_bytes: u64,
     pub written_bytes: u64,
-    /// The same for buckets.
+    /// Bytes of blocks read from cloud buckets.
     pub cloud_read_bytes: u64,
     pub cloud_written_bytes: u64,
-    /// Requests to shards and coordinator, and requests that read or write blocks.
+    /// Number of requests to the shards and the coordinator. `block_requests` counts the requests that read
+    /// or write blocks.
     pub metadata_requests: u64,
     pub block_requests: u64,
-    /// The slowest 1 % of them took longer than this within their daemons. `None` without requests.
+    /// The 99th percentile latency of metadata requests, measured in the daemons. `None` if there were no
+    /// requests.
     pub metadata_p99: Option<Duration>,
     pub block_p99: Option<Duration>,
-    /// Of the clients that [report their activity](Client::report_activity).
+    /// Cache statistics of the clients that [report their activity](Client::report_activity).
     pub cache: CacheUse,
-    /// At the end of the time.
+    /// Space usage at the end of the interval.
     pub usage: Option<DiskUsage>,
 }
 
-/// What caches have answered.
+/// Cache statistics.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CacheUse {
-    /// Reads that the cache of the client's host had, and those that were fetched for it.
+    /// Number of reads served by the cache on the client's host. `misses` counts the reads that had to be
+    /// fetched.
     pub hits: u64,
     pub misses: u64,
     pub hit_bytes: u64,
-    /// Read from the caches of other hosts.
+    /// Bytes read from the caches of other hosts.
     pub peer_bytes: u64,
 }
 
-/// The sums over all disks, with parity.
+/// Space usage summed over all disks, including parity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DiskUsage {
     pub used_bytes: u64,
     pub capacity_bytes: u64,
     pub available_bytes: u64,
-    /// In the cluster's buckets, beside the disks.
+    /// Bytes stored in the cluster's cloud buckets, in addition to the disks.
     pub cloud_bytes: u64,
 }
 
-/// How the used space of all disks together develops.
+/// Forecast of the total used space of all disks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Forecast {
-    /// `None`: it has no clear trend upwards, or the disks last for more than ten years.
+    /// Estimated time until the disks are full. `None` if usage has no clear upward trend, or the disks will
+    /// last more than ten years.
     pub full_in: Option<Duration>,
-    /// 0 without `full_in`.
+    /// Daily growth of the used space. 0 if `full_in` is `None`.
     pub bytes_per_day: u64,
-    /// The length of the history that this goes by.
+    /// The length of the history that the forecast is based on.
     pub based_on: Duration,
 }
 
-/// What the clients with one user, host and name have done in about the last hour.
+/// The combined activity, over about the last hour, of the clients with the same user, host and name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct BusyClient {
     pub host: String,
     pub program: Program,
-    /// `None` in an open cluster.
+    /// The user's name, or `None` in an open cluster.
     pub user: Option<String>,
-    /// To shards, coordinator and disks.
+    /// Number of requests to the shards, the coordinator and the disks.
     pub requests: u64,
     pub read_bytes: u64,
     pub written_bytes: u64,
@@ -139,7 +145,8 @@ impl HistorySample {
 }
 
 impl ClusterHistory {
-    /// More steps than any range has. It bounds what a wrong answer can allocate.
+    /// Maximum number of steps, which is more than any range has. Limits the memory that an invalid reply can
+    /// make the client allocate.
     const STEPS_MAX: u32 = 10_000;
 
     fn from_wire(reply: pb::Samples) -> ClusterHistory {
@@ -165,14 +172,14 @@ impl ClusterHistory {
 
 /// # Administration: history
 impl Client {
-    /// The traffic and the space of the whole cluster.
+    /// Returns the history of the whole cluster's traffic and space usage.
     pub async fn cluster_history(&self, range: HistoryRange) -> Result<ClusterHistory> {
         let read = pb::ReadSamples { month: range == HistoryRange::Month };
         self.shared.ask_registry(read).await.map(ClusterHistory::from_wire)
     }
 
-    /// Up to 256 clients that have [reported](Self::report_activity) in about the last hour, those with the most requests first. A closed
-    /// cluster answers only admins.
+    /// Returns up to 256 clients that have [reported](Self::report_activity) in about the last hour, in
+    /// descending order of requests. In a closed cluster, only admins may call this.
     pub async fn busiest_clients(&self) -> Result<Vec<BusyClient>> {
         let list = self.shared.ask_registry(pb::ListActivity { last_hour: true }).await?;
         let client = |sum: pb::Activity| BusyClient {

@@ -12,32 +12,32 @@ use crate::connection::token;
 use crate::error::{ClientError, Refusal, Result};
 use crate::types::Options;
 
-/// Admits one host to a cluster, within an hour after [`Client::invite_host`](crate::Client::invite_host) has made it. Its number does
-/// not appear in debug output.
+/// Admits one host to a cluster. Valid for an hour after [`Client::invite_host`](crate::Client::invite_host)
+/// created it. The invitation's secret number does not appear in debug output.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Invitation {
-    /// Of the registry, `host:port`.
+    /// The registry's addresses, as `host:port`.
     pub addresses: Vec<String>,
-    /// As [`Login::authority`](crate::Login::authority).
+    /// Identifies the cluster's authority, like [`Login::authority`](crate::Login::authority).
     pub authority: [u8; 32],
     pub(crate) number: [u8; 32],
 }
 
-/// What a new host needs to be part of a cluster.
+/// The information that a new host needs to join a cluster.
 #[derive(Clone)]
 pub struct Membership {
     pub cluster: ClusterId,
-    /// The cluster secret. Its holder may do everything.
+    /// The cluster secret, which gives its holder full access.
     pub secret: [u8; 32],
     /// Whether the cluster is closed.
     pub is_closed: bool,
 }
 
 impl Invitation {
-    /// Reads an invitation as [`Invitation::to_line`] writes it. Blanks, line breaks and quotes do not matter.
+    /// Parses the output of [`Invitation::to_line`]. Spaces, line breaks and quotes are ignored.
     ///
     /// # Errors
-    /// If it is something else, or was cut off or mistyped.
+    /// Fails if the text is not an invitation, or was truncated or mistyped.
     pub fn parse(text: &str) -> Result<Invitation> {
         let invitation: pb::Invitation = token::read(text)?;
         Ok(Invitation {
@@ -47,7 +47,7 @@ impl Invitation {
         })
     }
 
-    /// The invitation as one word.
+    /// Encodes the invitation as a single token without whitespace.
     pub fn to_line(&self) -> String {
         token::write(&pb::Invitation {
             addresses: self.addresses.clone(),
@@ -56,12 +56,15 @@ impl Invitation {
         })
     }
 
-    /// Exchanges the invitation for the cluster secret. This works once: if the answer is lost, the host needs another invitation.
+    /// Exchanges the invitation for the cluster secret. This works only once: if the reply is lost, the host
+    /// needs another invitation.
     ///
-    /// The number is only sent to a host that has shown that it belongs to the cluster. The secret is checked too.
+    /// The secret number is only sent to a host that has proved that it belongs to the cluster. The returned
+    /// secret is verified too.
     ///
     /// # Errors
-    /// [`Refusal::PermissionDenied`](crate::Refusal::PermissionDenied) if the invitation was used or is too old.
+    /// [`Refusal::PermissionDenied`](crate::Refusal::PermissionDenied) if the invitation was already used or
+    /// has expired.
     pub async fn accept(&self, timeout: Duration) -> Result<Membership> {
         let options = Options { shuckle: self.addresses.clone(), timeout, ..Options::default() };
         let other = || ClientError::other_cluster("invitation");

@@ -1,4 +1,4 @@
-//! Which stores replicate each group: reads and changes that, and waits for changes.
+//! Reads and changes which stores replicate each group, and waits for such changes to take effect.
 
 use std::time::{Duration, Instant};
 
@@ -8,16 +8,18 @@ use eggs_proto::{GroupId, StoreId, pb};
 use crate::Client;
 use crate::error::Result;
 
-/// Between looks at a cluster that is being waited for.
+/// Interval at which the cluster map is polled during a wait.
 const LOOKED_EVERY: Duration = Duration::from_millis(200);
-/// The last looks of a wait have little time. A registry that has been silent for less than this is not called unreachable because of them.
+/// Minimum time without a reply before a wait reports the registry as unreachable. The last polls of a wait
+/// have very short timeouts, so their failure alone means little.
 const SILENCE_MIN: Duration = Duration::from_secs(2);
 
 /// # Administration: replicas
 impl Client {
-    /// Sets which stores should have a vote in `group`, and which of them should lead (`None`: no change).
-    /// The group's leader makes the change step by step; [`Client::wait_for`] waits for it. `force` allows it
-    /// even if too few replicas would be left to be safe. Needs [`crate::Options::secret`].
+    /// Sets the stores that should be voters in `group`, and the preferred leader (`None` leaves it
+    /// unchanged). The group's leader applies the change step by step, and [`Client::wait_for`] can wait for
+    /// it. `force` allows the change even if too few replicas would be left to be safe. Requires
+    /// [`crate::Options::secret`].
     pub async fn set_replicas(
         &self,
         group: GroupId,
@@ -34,22 +36,23 @@ impl Client {
         self.shared.tell_registry(registry_request::Op::SetReplicas(op)).await
     }
 
-    /// Has the cluster keep 3 or 5 replicas of every group from now on, which it then makes by itself. Refused if it has fewer hosts,
-    /// or more replicas. Needs an admin or [`crate::Options::secret`].
+    /// Raises the number of replicas of every group to 3 or 5. The cluster creates the new replicas
+    /// automatically. Fails if the cluster has fewer hosts than that, or already keeps more replicas.
+    /// Requires an admin or [`crate::Options::secret`].
     pub async fn raise_replicas(&self, replicas: u32) -> Result<()> {
         self.shared.ask_registry(pb::RaiseReplicas { replicas }).await.map(drop)
     }
 
-    /// Moves every replica off a host, or (`undo`) lets the host take part again. Needs
+    /// Moves every replica off a host. If `undo` is set, allows the host to hold replicas again. Requires
     /// [`crate::Options::secret`].
     pub async fn drain_host(&self, host: &str, undo: bool) -> Result<()> {
         let op = registry_request::Op::DrainHost(pb::DrainHost { host: host.to_owned(), undo });
         self.shared.tell_registry(op).await
     }
 
-    /// Fetches the map again and again until `judge` returns something. Returns `None` if it does not within
-    /// `timeout`. `judge` sees every map, so it can report progress. If shuckle is away meanwhile, this waits
-    /// for it too.
+    /// Polls the cluster map until `judge` returns a value. Returns `None` if that does not happen within
+    /// `timeout`. `judge` sees every map, so it can report progress. Keeps waiting if shuckle (the registry)
+    /// is temporarily offline.
     pub async fn wait_for<T>(
         &self,
         timeout: Duration,

@@ -1,4 +1,4 @@
-//! Mounts on all hosts. Their processes report them to the registry, which lists them.
+//! Lists the mounts on all hosts. Each mount process reports its state to the registry.
 
 use std::time::Duration;
 
@@ -11,36 +11,38 @@ use crate::error::Result;
 /// How long to try to send a report. The next one follows soon, and nothing depends on a single report.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The state of a mount, as its process reports it. A mount is a directory of the cluster that programs of a host use
-/// like a local one. Host and mountpoint identify it.
+/// The state of a mount, as reported by its process. A mount makes a directory of the cluster available to a
+/// host's programs like a local directory. It is identified by its host and mountpoint.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MountReport {
-    /// When its process started. Of two reports for the same mountpoint, the one of the later process counts.
+    /// When the mount's process started. If two processes report the same mountpoint, the newer process wins.
     pub started_at: Time,
     pub host: String,
     pub mountpoint: String,
-    /// As in the host's table of mounts: `HOST:PORT:/PATH`.
+    /// The source as shown in the host's mount table: `HOST:PORT:/PATH`.
     pub source: String,
     pub read_only: bool,
     pub process: u32,
     pub version: String,
-    /// Requests of programs that wait for the cluster.
+    /// Number of requests from programs that are waiting for the cluster.
     pub waiting: u64,
-    /// The number of errors that programs got, without refusals. `last_error` is the latest of them.
+    /// Number of errors returned to programs, not counting requests that the cluster rejected. `last_error`
+    /// is the most recent error.
     pub errors: u64,
     pub last_error: String,
 }
 
-/// What people should know of a mount, beside its [`MountReport`].
+/// Warnings about a mount, which supplement its [`MountReport`].
 #[non_exhaustive]
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MountWarnings {
     /// The mount cannot tell whether a program that closes a file was killed.
     pub closers_unknown: bool,
-    /// The paths of the last files whose writers were killed, and whose bytes can be undeleted: at most
-    /// [`eggs_proto::limits::UNFINISHED_MAX`]. A list of very many mounts may lack them.
+    /// The paths of the most recent files whose writers were killed, and whose contents can be undeleted.
+    /// Holds at most [`eggs_proto::limits::UNFINISHED_MAX`] paths, and may be omitted from a list of very
+    /// many mounts.
     pub unfinished: Vec<String>,
-    /// The number of all such files.
+    /// Total number of files whose writers were killed, including the ones not listed in `unfinished`.
     pub unfinished_count: u64,
     #[doc(hidden)]
     pub root: MountRoot,
@@ -50,11 +52,11 @@ pub struct MountWarnings {
 #[doc(hidden)]
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct MountRoot {
-    /// The last one that it had. `None` for a mount of the past.
+    /// The most recent root directory of the mount. `None` for a mount of a historical view.
     pub directory: Option<InodeId>,
-    /// It has left the mounted path, and the mount has gone along.
+    /// Whether the directory was moved away from the mounted path, and the mount has followed it.
     pub has_moved: bool,
-    /// It was removed, and no other directory has the mounted path.
+    /// Whether the directory was removed, and no other directory has taken the mounted path.
     pub is_lost: bool,
 }
 
@@ -63,36 +65,39 @@ pub struct MountRoot {
 pub struct KnownMount {
     /// The latest report.
     pub report: MountReport,
-    /// Whether it has reported recently.
+    /// Whether the mount has reported recently.
     pub alive: bool,
     pub last_seen: Time,
 }
 
-/// The answer of [`Client::mounts`].
+/// The result of [`Client::mounts`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KnownMounts {
-    /// By host and mountpoint.
+    /// The mounts, sorted by host and mountpoint.
     pub mounts: Vec<KnownMount>,
-    /// The time by the registry's clock. Compare [`KnownMount::last_seen`] with it.
+    /// The current time on the registry's clock, for comparison with [`KnownMount::last_seen`].
     pub now: Time,
 }
 
 /// # Administration: mounts
 impl Client {
-    /// All mounts that have reported to the registry. A registry of an earlier version refuses this request.
+    /// Returns all mounts that have reported to the registry. Registries of earlier versions reject this
+    /// request.
     pub async fn mounts(&self) -> Result<KnownMounts> {
         Ok(self.mounts_with_warnings().await?.0)
     }
 
-    /// As [`Client::mounts`], with the warnings of each mount in the same order. A mount or a registry of 0.2.0 has none.
+    /// Like [`Client::mounts`], but also returns the warnings of each mount, in the same order. Mounts and
+    /// registries of version 0.2.0 report no warnings.
     pub async fn mounts_with_warnings(&self) -> Result<(KnownMounts, Vec<MountWarnings>)> {
         let list = self.shared.ask_registry(pb::ListMounts {}).await?;
         let (mounts, warnings) = list.mounts.into_iter().map(KnownMount::from_wire).unzip();
         Ok((KnownMounts { mounts, now: Time(list.now) }, warnings))
     }
 
-    /// Reports a mount of this host, or that it has ended. Its texts and paths must be as [`eggs_proto::names::mount_text`] makes
-    /// them. To stay in the list, a mount reports every [`eggs_proto::limits::MOUNT_HEARTBEAT`].
+    /// Reports the state of a mount on this host, or that the mount has ended. Texts and paths must be
+    /// formatted with [`eggs_proto::names::mount_text`]. To stay in the list, a mount reports every
+    /// [`eggs_proto::limits::MOUNT_HEARTBEAT`].
     #[doc(hidden)]
     pub async fn report_mount_with(
         &self,

@@ -15,44 +15,47 @@ use crate::error::{ClientError, Refusal, Result, if_found};
 use crate::internal::Internal;
 use crate::types::Resolved;
 
-/// The random bytes of a token.
+/// Number of random bytes in a token.
 const TOKEN_BYTES: usize = 24;
-/// The random bytes of a password. They are too many to guess, so wrong tries need no limit.
+/// Number of random bytes in a password. This is too many to guess, so failed attempts need no limit.
 const PASSWORD_BYTES: usize = 10;
-/// Ends the token of a link that has a password.
+/// Suffix of the token of a link that has a password.
 const PASSWORD_MARK: &str = ".p";
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
 const USUAL_LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// A link as it is listed. Its address is not stored.
+/// A share link as it appears in listings. The link's URL is not stored.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ShareLink {
     pub id: String,
-    /// What it shows, or the directory of its file.
+    /// The shared directory, or the parent of the shared file.
     pub directory: InodeId,
-    /// The name of the file. Empty in the link of a directory.
+    /// The name of the shared file. Empty if a directory is shared.
     pub file: Vec<u8>,
-    /// As it was when the link was made. Empty if it has more than 1,024 bytes.
+    /// The shared path at the time the link was created. Empty if the path is longer than 1,024 bytes.
     pub path: Vec<u8>,
-    /// `None`: it was made by the local user, or with the cluster secret.
+    /// The user who created the link. `None` if it was created by the local user or with the cluster secret.
     pub user: Option<String>,
-    /// The instant that it shows. `None`: always the present.
+    /// The instant that the link shows. `None` if the link always shows the current state.
     pub at: Option<Time>,
     pub made_at: Time,
     pub expires_at: Time,
 }
 
-/// A link that was just made.
+/// A newly created share link.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct NewShareLink {
     pub link: ShareLink,
-    /// The path of its address, as in `/s/TOKEN/report.pdf`. It is a secret, and works on every host of the registry.
+    /// The path part of the link's URL, such as `/s/TOKEN/report.pdf`. The path is a secret, and works on
+    /// every registry host.
     pub route: String,
-    /// What its holders must type, if [`ShareOptions::password`] was set. It is not stored.
+    /// The password that visitors must enter, if [`ShareOptions::password`] was set. The password is not
+    /// stored.
     pub password: Option<String>,
-    /// Links keep no history. This is set if what the link shows may be collected from then on, before the link ends.
+    /// The time after which the shared contents may be garbage collected, if that is before the link expires.
+    /// A link does not itself retain history.
     pub kept_until: Option<Time>,
 }
 
@@ -77,12 +80,14 @@ impl ShareOptions {
         ShareOptions { lifetime, ..self }
     }
 
-    /// The instant that the link shows. Default, and if it is unset: always the present.
+    /// Sets the instant that the link shows. By default, or if `at` is unset, the link always shows the
+    /// current state.
     pub fn at(self, at: Time) -> Self {
         ShareOptions { at, ..self }
     }
 
-    /// Whether the link gets a random password, which can be sent another way. Default: no.
+    /// Sets whether the link gets a random password, which can be sent through a separate channel. Default:
+    /// no.
     pub fn password(self, has_password: bool) -> Self {
         ShareOptions { has_password, ..self }
     }
@@ -90,7 +95,8 @@ impl ShareOptions {
 
 /// # Administration: share links
 impl Client {
-    /// Makes a link to a directory, or to the name of a file. It works only while the user of this client may read that.
+    /// Creates a link to a directory, or to the name of a file. The link only works while this client's user
+    /// may read the target.
     pub async fn share(&self, path: impl AsRef<[u8]>, options: ShareOptions) -> Result<NewShareLink> {
         let ShareOptions { lifetime, at, has_password } = options;
         if lifetime < Duration::from_secs(1) || lifetime > SHARE_LINK_LIFETIME_MAX {
@@ -108,7 +114,7 @@ impl Client {
         } else {
             (found.directory, path.rsplit(|&byte| byte == b'/').next().unwrap_or_default())
         };
-        // Otherwise the link would show whatever its maker is granted there later.
+        // Otherwise the link would expose anything that its creator is later granted in this directory.
         if !self.reads_all_of(directory).await? {
             let reason = "permission denied: you may read only a part of it; share the directories that you were granted";
             return Err(ClientError::refused(
@@ -136,11 +142,12 @@ impl Client {
         };
         let added = self.shared.ask_registry(link).await?.links.pop();
         let link = from_wire(added.ok_or_else(|| ClientError::other_reply("a link"))?);
-        // With the name at its end, `curl -O` and `wget` save a file under it.
+        // End the URL with the name, so that `curl -O` and `wget` save the file under that name.
         Ok(NewShareLink { link, route: format!("/s/{token}/{}", in_url(name)), password, kept_until })
     }
 
-    /// Until when the policy `keep` or a snapshot keeps an instant at least. `None`: for good.
+    /// Returns the time until which the `keep` policy or a snapshot is guaranteed to retain the instant `at`,
+    /// or `None` if it is retained forever.
     async fn kept_until(&self, found: &Resolved, at: Time) -> Result<Option<Time>> {
         let keep = found.policies.retention.as_ref().and_then(|retention| retention.kept.as_ref()?.keep_ns);
         let Some(keep) = keep.filter(|_| !at.is_unset()) else { return Ok(None) };
@@ -152,20 +159,21 @@ impl Client {
         Ok(Some(until))
     }
 
-    /// The links that have not ended, the oldest first: all for an admin of the cluster, and else those of this client's user.
+    /// Returns the active links, oldest first. A cluster admin gets all links, and other users get their own.
     pub async fn share_links(&self) -> Result<Vec<ShareLink>> {
         let listed = self.shared.ask_registry(pb::ListShareLinks::default()).await?;
         Ok(listed.links.into_iter().map(from_wire).collect())
     }
 
-    /// Ends a link at once. Downloads that have begun end within ten seconds.
+    /// Revokes a link immediately. Downloads in progress stop within ten seconds.
     pub async fn revoke_share_link(&self, id: &str) -> Result<()> {
         let invalid = |_| ClientError::Invalid("the id of a link has 16 hexadecimal digits".to_owned());
         let id = u64::from_str_radix(id, 16).map_err(invalid)?;
         self.shared.ask_registry(pb::RemoveShareLink { id, ..Default::default() }).await.map(drop)
     }
 
-    /// For a client with the cluster secret: the link of a token, and the pass to read it with. `None`: it is unknown or has ended.
+    /// Returns the link for a token and the pass (access token) for reading it, or `None` if the link is
+    /// unknown or no longer valid. Requires the cluster secret.
     #[doc(hidden)]
     pub async fn open_share_link(&self, token: &str) -> Result<Option<(pb::ShareLink, pb::Pass)>> {
         Internal(self).open_share_link(token, "").await
@@ -173,12 +181,13 @@ impl Client {
 }
 
 impl Internal<'_> {
-    /// Whether the token of a share link opens it only together with a password.
+    /// Returns whether the share link with this token also requires a password.
     pub fn needs_password(token: &str) -> bool {
         token.ends_with(PASSWORD_MARK)
     }
 
-    /// As [`Client::open_share_link`], for a link that may have a password. With a wrong one, the link is unknown.
+    /// Like [`Client::open_share_link`], for a link that may have a password. A wrong password is treated
+    /// like an unknown link.
     pub async fn open_share_link(
         &self,
         token: &str,
@@ -190,14 +199,15 @@ impl Internal<'_> {
     }
 }
 
-/// A password is the part of a token that is not in the address. So a registry that knows no passwords opens nothing without it.
+/// Hashes a token together with its password. The password acts as a part of the token that is not in the
+/// URL, so even a registry without password support cannot open the link without it.
 fn token_hash(token: &str, password: &str) -> Bytes {
-    // No address can have a slash in its token.
+    // A token taken from a URL cannot contain a slash.
     let whole = if password.is_empty() { token.to_owned() } else { format!("{token}/{password}") };
     Bytes::copy_from_slice(blake3::hash(whole.as_bytes()).as_bytes())
 }
 
-/// A name as a part of the path of a URL.
+/// Percent-encodes a name for use as a URL path segment.
 #[doc(hidden)]
 pub fn in_url(name: &[u8]) -> String {
     percent_encode(name, ESCAPED).to_string()

@@ -1,4 +1,4 @@
-//! How much room the disks of a cluster have.
+//! Capacity and free space of a cluster's disks.
 
 use eggs_proto::hardware::Hardware;
 use eggs_proto::{flags, pb, policy};
@@ -6,7 +6,7 @@ use eggs_proto::{flags, pb, policy};
 use crate::Client;
 use crate::error::Result;
 
-/// Bytes of all disks together, parity and copies included. Buckets do not count.
+/// Space summed over all disks, in bytes, including parity and copies. Cloud buckets do not count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Space {
     pub capacity: u64,
@@ -15,7 +15,7 @@ pub struct Space {
     pub available: u64,
 }
 
-/// The drives of a cluster at one moment, to tell how much more can be stored.
+/// The capacity of a cluster's drives at one moment, used to estimate how much more can be stored.
 #[derive(Debug, Clone, Default)]
 pub struct Room {
     disks: Space,
@@ -24,8 +24,9 @@ pub struct Room {
 }
 
 impl Room {
-    /// The space for large files with these policies, in bytes as files are read: without parity, and without room that the layouts
-    /// cannot use. `used` is an estimate. For files that go to a bucket, this is the space of the disks.
+    /// Returns the space for large files with these policies, in logical bytes. This excludes parity and the
+    /// free space that the layouts cannot use. `used` is an estimate. For files that are stored in a bucket,
+    /// returns the space of the disks.
     pub fn space_for(&self, policies: &pb::Policies) -> Space {
         let policies = policy::complete(policies.clone(), self.layouts.as_ref());
         let (Some(storable), Some((_, usual))) =
@@ -40,13 +41,14 @@ impl Room {
 
 /// # Administration: space
 impl Client {
-    /// The room of all disks, fresh from shuckle. `None` if some disks have not reported to shuckle's present leader yet.
+    /// Fetches the total space of all disks from shuckle (the registry). Returns `None` if some disks have
+    /// not yet reported to shuckle's current leader.
     pub async fn space(&self) -> Result<Option<Space>> {
         let map = self.cluster_map().await?;
         Ok((!map.listening).then(|| Space::of(&map.block_services)))
     }
 
-    /// As [`Client::space`], for the question of how much more can be stored.
+    /// Like [`Client::space`], but returns the information needed to estimate how much more can be stored.
     pub async fn room(&self) -> Result<Option<Room>> {
         let map = self.cluster_map().await?;
         let room = Room {
@@ -57,8 +59,10 @@ impl Client {
         Ok((!map.listening).then_some(room))
     }
 
-    /// Chooses how many drives the files without a policy `span` can lose, at most 8. `None`: the default for the present drives, which is one of two or three, and two of
-    /// more. It is refused if the stored files would not fit. Existing files get more parity by themselves, but less only by a restripe. Needs an admin or [`crate::Options::secret`].
+    /// Sets how many drive failures (at most 8) files without a `span` policy can survive. `None` selects the
+    /// default for the current drives: one failure with two or three drives, and two failures with more.
+    /// Fails if the stored files would not fit. Existing files gain parity automatically, but only a restripe
+    /// reduces their parity. Requires an admin or [`crate::Options::secret`].
     pub async fn set_losses(&self, losses: Option<u32>) -> Result<()> {
         self.shared.ask_registry(pb::SetLosses { losses }).await.map(drop)
     }

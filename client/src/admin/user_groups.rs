@@ -1,4 +1,4 @@
-//! Groups of users. They get grants under the name `group:NAME`.
+//! User groups, which receive grants under the name `group:NAME`.
 
 use eggs_proto::limits::LEVEL_NEEDS;
 use eggs_proto::pb;
@@ -6,18 +6,19 @@ use eggs_proto::pb;
 use crate::Client;
 use crate::error::Result;
 
-/// Its members have its grants ([`Client::user_groups`]). It has nothing to do with the gids of files.
+/// A group of users who share the group's grants ([`Client::user_groups`]). User groups are unrelated to the
+/// gids of files.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct UserGroup {
     pub name: String,
-    /// By name.
+    /// The members, sorted by name.
     pub members: Vec<String>,
 }
 
 /// # Administration: groups
 impl Client {
-    /// All groups, by name. Needs an admin of the cluster, as all calls here.
+    /// Returns all groups, sorted by name. Like all group methods, requires a cluster admin.
     pub async fn user_groups(&self) -> Result<Vec<UserGroup>> {
         if !self.shared.map().has_level_needs && self.cluster_map().await?.level < LEVEL_NEEDS {
             return Ok(Vec::new());
@@ -26,12 +27,12 @@ impl Client {
         Ok(groups.into_iter().map(|group| UserGroup { name: group.name, members: group.members }).collect())
     }
 
-    /// Adds all of these users to a group, or none of them. A group that is missing is made, also without users.
+    /// Adds users to a group, atomically. Creates the group if it does not exist, even if `users` is empty.
     pub async fn add_to_group(&self, group: &str, users: &[&str]) -> Result<()> {
         self.change_group(group, pb::ChangeUserGroup { add: owned(users), ..Default::default() }).await
     }
 
-    /// Takes users out of a group. Their running programs lose its grants within seconds.
+    /// Removes users from a group. Their running programs lose the group's grants within seconds.
     pub async fn remove_from_group(&self, group: &str, users: &[&str]) -> Result<()> {
         if users.is_empty() {
             return Ok(());

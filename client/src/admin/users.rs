@@ -1,4 +1,4 @@
-//! Admission to a closed cluster: people, programs and new hosts.
+//! Admits users, programs and new hosts to a closed cluster.
 
 use std::sync::atomic::Ordering;
 
@@ -16,21 +16,22 @@ use crate::types::{User, UserRole};
 
 const SETTINGS: &str = "users with a uid or an expiry";
 
-/// The sender of a client's requests, as a closed cluster knows it ([`Client::whoami`]).
+/// A client's identity in a closed cluster ([`Client::whoami`]).
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Identity {
-    /// The name of a user. It is `local user` for the one who runs the cluster on this host, and `daemon` with the cluster secret.
+    /// The user's name. This is `local user` for the account that runs the cluster on this host, and `daemon`
+    /// for a client with the cluster secret.
     pub name: String,
-    /// `none`, `reader`, `writer` or `admin`, or `daemon` with the cluster secret.
+    /// The role: `none`, `reader`, `writer` or `admin`, or `daemon` for a client with the cluster secret.
     pub role: String,
 }
 
-/// What a user may do in the whole cluster. [`UserRole`] has those roles that can also be granted.
+/// A user's cluster-wide role. [`UserRole`] contains the roles that can also be granted on a directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ClusterRole {
-    /// The user has only its [`Grant`](crate::Grant)s.
+    /// The user has no rights except through [`Grant`](crate::Grant)s.
     None,
     /// An S3 gateway. It acts for the users of access keys, and has no rights of its own.
     Gateway,
@@ -44,15 +45,16 @@ pub struct Account {
     pub name: String,
     pub role: ClusterRole,
     pub added_at: Time,
-    /// The uid and gid of the files that it makes.
+    /// The uid and gid of the files that the user creates.
     pub owner: Option<(u32, u32)>,
-    /// Then its login, its access keys and its links end.
+    /// When the user's login, access keys and share links expire.
     pub expires_at: Option<Time>,
-    /// When its login or one of its keys was last used. The last 15 minutes are lost when the registry gets another leader.
+    /// When the user's login or one of the user's keys was last used. Uses in the last 15 minutes are lost
+    /// when the registry changes leader.
     pub used_at: Option<Time>,
 }
 
-/// When the login, the access keys and the links of a user end.
+/// When a user's login, access keys and share links expire.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Expiry {
@@ -60,7 +62,7 @@ pub enum Expiry {
     At(Time),
 }
 
-/// What is set of a user. The rest stays as it is.
+/// Changes to a user's settings. Settings that are not specified stay unchanged.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[must_use]
 pub struct UserSettings {
@@ -70,13 +72,13 @@ pub struct UserSettings {
 }
 
 impl UserSettings {
-    /// The uid and gid of the files that the user makes. A new user has none.
+    /// Sets the uid and gid of the files that the user creates. By default, a new user has neither.
     pub fn owner(self, owner: Option<(u32, u32)>) -> Self {
         let owner = owner.map(|(uid, gid)| pb::Owner { uid, gid });
         UserSettings { owner, clears_owner: owner.is_none(), ..self }
     }
 
-    /// A new user never expires.
+    /// Sets when the user expires. By default, a new user never expires.
     pub fn expiry(self, expiry: Expiry) -> Self {
         UserSettings { expiry: Some(expiry), ..self }
     }
@@ -92,7 +94,7 @@ impl Expiry {
 }
 
 impl ClusterRole {
-    /// The role as people type it, in lower case.
+    /// Returns the role's name as users type it, in lower case.
     pub fn name(self) -> &'static str {
         match self {
             ClusterRole::None => "none",
@@ -126,18 +128,20 @@ impl From<UserRole> for ClusterRole {
 
 /// # Administration: users
 impl Client {
-    /// Adds a user, and returns its login. The cluster keeps only a hash of the login, so it cannot return it again. An open cluster
-    /// needs no logins, but you can hand them out before you close it. Needs an admin or [`crate::Options::secret`], as all calls here.
+    /// Adds a user and returns the user's login. The cluster keeps only a hash of the login, so it cannot
+    /// return the login again. An open cluster needs no logins, but you can hand them out before you close
+    /// it. Like the other methods that manage users, requires an admin or [`crate::Options::secret`].
     pub async fn add_user(&self, name: &str, role: UserRole) -> Result<Login> {
         self.add_user_as(name, role.into()).await
     }
 
-    /// As [`Client::add_user`], also for gateways and for users without a role.
+    /// Like [`Client::add_user`], but can also add gateways and users without a role.
     pub async fn add_user_as(&self, name: &str, role: ClusterRole) -> Result<Login> {
         self.add_user_with(name, role, &UserSettings::default()).await
     }
 
-    /// As [`Client::add_user_as`], with settings. These are refused until all hosts run a later version than 0.3.0.
+    /// Like [`Client::add_user_as`], with settings. Settings are rejected until all hosts run a version later
+    /// than 0.3.0.
     pub async fn add_user_with(
         &self,
         name: &str,
@@ -166,13 +170,14 @@ impl Client {
         Ok(Login { addresses, authority, name: name.to_owned(), secret })
     }
 
-    /// Gives a user a new login, and returns it. The old one ends within seconds, also for programs that run. So do the
-    /// links and access keys that the user has made. The role, the grants and other keys stay. Refused until all hosts run a later version than 0.3.0.
+    /// Issues a new login for a user and returns it. The old login stops working within seconds, even in
+    /// running programs, and so do the links and access keys that the user created. The role, the grants and
+    /// other keys are kept. Fails until all hosts run a version later than 0.3.0.
     pub async fn renew_user(&self, name: &str) -> Result<Login> {
         self.renew_user_with(name, None).await
     }
 
-    /// As [`Client::renew_user`], and sets another expiry. A user that has expired needs one.
+    /// Like [`Client::renew_user`], but can also set a new expiry. An expired user needs a new expiry.
     pub async fn renew_user_with(&self, name: &str, expiry: Option<Expiry>) -> Result<Login> {
         let addresses = self.registry_addresses().await?;
         let secret = random()?;
@@ -183,7 +188,8 @@ impl Client {
         Ok(Login { addresses, authority, name: name.to_owned(), secret })
     }
 
-    /// Changes the settings of a user, and keeps its login. A later expiry lets in a user that has expired.
+    /// Changes a user's settings without changing the login. Extending the expiry reactivates an expired
+    /// user.
     pub async fn change_user(&self, name: &str, settings: &UserSettings) -> Result<()> {
         self.check_upgraded(SETTINGS).await?;
         let &UserSettings { owner, clears_owner, expiry } = settings;
@@ -196,7 +202,8 @@ impl Client {
         self.shared.ask_registry(set).await.map(drop)
     }
 
-    /// The present pass of a user. Needs the cluster secret. `None`: the user was removed, has expired, or has a new login.
+    /// Returns a user's current pass (access token), or `None` if the user was removed, has expired, or has a
+    /// new login. Requires the cluster secret.
     #[doc(hidden)]
     pub async fn pass_of(&self, name: &str, id: u64) -> Result<Option<pb::Pass>> {
         match self.shared.ask_registry(pb::PassOf { name: name.to_owned(), id }).await {
@@ -205,7 +212,8 @@ impl Client {
         }
     }
 
-    /// Hosts of 0.3.0 would ignore `what`, or not know it.
+    /// Fails unless all hosts are upgraded, because hosts running 0.3.0 would ignore or not recognize the
+    /// feature that `what` names.
     pub(super) async fn check_upgraded(&self, what: &str) -> Result<()> {
         if self.shared.map().has_level_needs || self.cluster_map().await?.level >= LEVEL_NEEDS {
             return Ok(());
@@ -214,37 +222,39 @@ impl Client {
         Err(ClientError::refused(Refusal::Other, why, "cluster"))
     }
 
-    /// Removes a user with its grants and access keys. The cluster does not accept the login any more, and refuses programs that use it within seconds.
+    /// Removes a user with all grants and access keys. The cluster stops accepting the login, and within
+    /// seconds rejects the programs that are using it.
     pub async fn remove_user(&self, name: &str) -> Result<()> {
         let op = registry_request::Op::RemoveUser(pb::RemoveUser { name: name.to_owned() });
         self.shared.tell_registry(op).await
     }
 
-    /// Gives a user another role. The login stays valid, and programs that use it have the new role within seconds. Refused until all
-    /// hosts run a later version than 0.2.0.
+    /// Changes a user's role. The login stays valid, and programs that use it get the new role within
+    /// seconds. Fails until all hosts run a version later than 0.2.0.
     pub async fn set_role(&self, name: &str, role: UserRole) -> Result<()> {
         self.set_cluster_role(name, role.into()).await
     }
 
-    /// As [`Client::set_role`], also to take the role away. Grants stay as they are.
+    /// Like [`Client::set_role`], but can also remove the role. Grants are unchanged.
     pub async fn set_cluster_role(&self, name: &str, role: ClusterRole) -> Result<()> {
         let set = pb::SetRole { name: name.to_owned(), role: role.to_wire() };
         self.shared.ask_registry(set).await.map(drop)
     }
 
-    /// Asks the cluster who this client is. Every role may. `None`: the cluster is open, and does not tell callers apart.
+    /// Returns this client's identity as the cluster sees it. Any role may call this. Returns `None` if the
+    /// cluster is open, and so does not identify callers.
     pub async fn whoami(&self) -> Result<Option<Identity>> {
         let asking = self.shared.ask_registry(pb::Whoami {});
         let pb::Identity { name, role } = asking.await?;
         Ok((!role.is_empty()).then_some(Identity { name, role }))
     }
 
-    /// All users, by name.
+    /// Returns all users, sorted by name.
     pub async fn users(&self) -> Result<Vec<User>> {
         Ok(self.shared.ask_registry(pb::ListUsers {}).await?.users.into_iter().map(user).collect())
     }
 
-    /// As [`Client::users`], but gateways and users without a role are told apart.
+    /// Like [`Client::users`], but distinguishes gateways and users without a role.
     pub async fn accounts(&self) -> Result<Vec<Account>> {
         let account = |user: pb::User| {
             let role = ClusterRole::from_wire(user.role());
@@ -260,8 +270,8 @@ impl Client {
         Ok(self.shared.ask_registry(pb::ListUsers {}).await?.users.into_iter().map(account).collect())
     }
 
-    /// Makes an invitation, with which one new host can get the cluster secret within an hour. Refused if no other host can reach the
-    /// registry.
+    /// Creates an invitation, which one new host can exchange for the cluster secret within an hour. Fails if
+    /// no other host can reach the registry.
     pub async fn invite_host(&self) -> Result<Invitation> {
         let addresses = self.registry_addresses().await?;
         let number = random()?;
@@ -278,14 +288,15 @@ impl Client {
         Ok(Invitation { addresses, authority, number })
     }
 
-    /// Closes the cluster for good: it then answers only those with a login or the cluster secret, and the local user that runs it.
-    /// Refused while a host runs a version that would continue to answer every caller.
+    /// Closes the cluster permanently. A closed cluster serves only callers with a login or the cluster
+    /// secret, and the local user that runs it. Fails while any host runs a version that would continue to
+    /// serve every caller.
     pub async fn close_cluster(&self) -> Result<()> {
         self.shared.learn_access(self.shared.ask_registry(pb::Close {}).await?.access.as_ref());
         Ok(())
     }
 
-    /// Whether the cluster has said that it is closed.
+    /// Returns whether the cluster has reported that it is closed.
     pub fn is_closed(&self) -> bool {
         self.shared.is_closed.load(Ordering::Relaxed)
     }
@@ -295,7 +306,8 @@ impl Client {
         self.shared.login()
     }
 
-    /// The role of this client's login. `None` if the client has no login, or if the cluster does not accept it.
+    /// The role of this client's login. `None` if the client has no login, or if the cluster does not accept
+    /// it.
     pub fn role(&self) -> Option<UserRole> {
         self.shared.role().map(UserRole::from_wire)
     }
@@ -305,13 +317,14 @@ impl Client {
         self.shared.owner().map(|owner| (owner.uid, owner.gid))
     }
 
-    /// Whether this client's user has no role in a closed cluster. It gets only a part of the cluster's map.
+    /// Returns whether this client's user has no role in a closed cluster. Such a user receives only part of
+    /// the cluster map.
     #[doc(hidden)]
     pub fn is_limited(&self) -> bool {
         self.is_closed() && self.shared.role() == Some(pb::UserRole::None)
     }
 
-    /// Whether the cluster refuses every change of this client, in any directory.
+    /// Returns whether the cluster would reject all writes from this client, in every directory.
     #[doc(hidden)]
     pub async fn may_only_read(&self) -> bool {
         let shown = self.shared.shown();
@@ -319,7 +332,8 @@ impl Client {
         only_reads() && (!self.shared.has_new_rights(shown).await || only_reads())
     }
 
-    /// The same of one inode, for a user who writes in some areas and only reads in others. In doubt, this is false.
+    /// Returns whether this client has only read access to one inode, for a user who may write in some areas
+    /// and only read in others. Returns false if in doubt.
     #[doc(hidden)]
     pub async fn may_only_read_in(&self, inode: InodeId) -> bool {
         let shown = self.shared.shown();
@@ -335,7 +349,8 @@ impl Client {
         !shared.writes_in(&areas) && (!shared.has_new_rights(shown).await || !shared.writes_in(&areas))
     }
 
-    /// The addresses at which other hosts reach the registry's replicas. Those that this client uses may work on this host only.
+    /// Returns the addresses at which other hosts can reach the registry's replicas. The addresses that this
+    /// client uses may only work on this host.
     async fn registry_addresses(&self) -> Result<Vec<String>> {
         let mut addresses = registry_addresses(&self.cluster_map().await?);
         if addresses.is_empty() {

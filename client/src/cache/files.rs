@@ -1,6 +1,8 @@
-//! The directory of a cache: `spans/CLUSTER/USER/xx/BLOCK` is a sparse file with the bytes of one span ([`SpanFile`]), and `spans/ledger` counts them.
+//! The cache directory. `spans/CLUSTER/USER/xx/BLOCK` is a sparse file with the bytes of one span
+//! ([`SpanFile`]), and `spans/ledger` tracks the total size.
 //!
-//! Nothing is synced, and the files of spans need no locks, because every read is checked (CA-1). A file's mtime is its last use.
+//! Nothing is synced, and span files need no locks, because every read is verified (CA-1). A file's mtime
+//! records its last use.
 
 use std::fs::{self, DirBuilder, File, Metadata, OpenOptions};
 use std::io::{self, ErrorKind, Read as _};
@@ -19,13 +21,13 @@ use rustix::io::retry_on_intr;
 use super::CacheUsage;
 use super::ledger::{self, Ledger};
 
-/// The most that a program writes before it looks at the ledger again (CA-3).
+/// Maximum number of bytes that a program writes before it reads the ledger again (CA-3).
 pub(super) const STEP_BYTES: usize = 4 << 20;
-/// The least room that a file takes.
+/// Minimum disk space that a file occupies.
 pub(super) const PAGE_BYTES: u32 = 4096;
-/// A use within this time of the last one is not recorded.
+/// Minimum interval between updates of a file's time of last use.
 const TOUCH_EVERY: Duration = Duration::from_secs(60);
-/// Directories between `spans` and a file.
+/// Number of directory levels between `spans` and a span file.
 const DEPTH: usize = 3;
 
 #[derive(Debug)]
@@ -33,7 +35,7 @@ pub(super) struct Files {
     root: PathBuf,
     /// Whether a cache that is missing is created.
     creates: bool,
-    /// The ledger as it was last read. One that is damaged or removed gets these settings again.
+    /// The ledger as it was last read. Its settings are restored if the ledger file is damaged or removed.
     last: Mutex<Ledger>,
 }
 
@@ -52,7 +54,7 @@ impl Files {
         self.root.join(cluster).join(user)
     }
 
-    /// Opens a file beside the spans, and locks it until it is closed.
+    /// Opens a file in the `spans` directory, and locks it until it is closed.
     pub fn lock(&self, name: &str) -> io::Result<File> {
         let root = match fs::metadata(&self.root) {
             Err(error) if error.kind() == ErrorKind::NotFound && self.creates => {
@@ -61,7 +63,7 @@ impl Files {
             }
             found => found?,
         };
-        // A CRC finds accidents, not forgery. So only this user may have written the files.
+        // A CRC detects corruption but not forgery, so only this user may be able to write the files.
         if root.uid() != rustix::process::geteuid().as_raw() || root.mode() & 0o022 != 0 {
             return Err(io::Error::new(ErrorKind::PermissionDenied, "other users can write to it"));
         }
@@ -74,7 +76,7 @@ impl Files {
         self.change_ledger(|_| ())
     }
 
-    /// Returns the ledger as it is afterwards.
+    /// Applies `change` to the ledger under its lock, and returns the updated ledger.
     pub fn change_ledger(&self, change: impl FnOnce(&mut Ledger)) -> io::Result<Ledger> {
         let (file, mut bytes) = (self.lock("ledger")?, Vec::with_capacity(ledger::BYTES));
         (&file).take(ledger::BYTES as u64).read_to_end(&mut bytes)?;
@@ -96,7 +98,7 @@ impl Files {
         Ok(CacheUsage { size, ttl, flash, used, capacity: if size == 0 { room } else { room.min(size) } })
     }
 
-    /// Writes part of a span with its sums, and counts the room that it takes.
+    /// Writes part of a span with its checksums, and adds the disk space used to the ledger.
     pub fn write(&self, path: &Path, span: SpanFile, offset: u32, bytes: &[u8]) -> io::Result<()> {
         let file = match for_writing().open(path) {
             Err(error) if error.kind() == ErrorKind::NotFound => {
@@ -115,7 +117,7 @@ impl Files {
         written
     }
 
-    /// Returns the bytes that were freed.
+    /// Removes a span file, and returns the number of bytes freed.
     pub fn remove(&self, path: &Path) -> io::Result<u64> {
         let Some(found) = if_there(fs::symlink_metadata(path))? else { return Ok(0) };
         let freed = if_there(fs::remove_file(path))?.map_or(0, |()| room(&found));
@@ -123,7 +125,8 @@ impl Files {
         Ok(freed)
     }
 
-    /// Visits the file of every span. Links and other names are left alone, since they are not ours.
+    /// Visits every span file. Skips symlinks and files with other names, because the cache did not create
+    /// them.
     pub fn walk(&self, visit: &mut dyn FnMut(&Path, &Metadata) -> io::Result<()>) -> io::Result<()> {
         walk(&self.root, DEPTH, visit)
     }
@@ -152,7 +155,8 @@ pub(super) fn path(folder: &Path, block: BlockId) -> PathBuf {
     folder.join(format!("{:02x}/{:016x}", crc32fast::hash(&block.0.to_le_bytes()) >> 24, block.0))
 }
 
-/// Reads a range inside these cells. `None`: the file does not have it. A hit is recorded as a use at `now`.
+/// Reads a range within these cells, or returns `None` if the file does not contain it. A hit is recorded as
+/// a use at `now`.
 pub(super) fn read(
     path: &Path,
     cells: &Cells,
@@ -162,7 +166,7 @@ pub(super) fn read(
     let file = OpenOptions::new().read(true).custom_flags(libc::O_NOATIME).open(path)?;
     let bytes = match read_pages(&file, cells, range)? {
         Some(bytes) => bytes,
-        // Programs of 0.3.0 write no sums.
+        // Version 0.3.0 writes no page checksums, so fall back to verifying whole cells.
         None => {
             let bytes = read_at(&file, &cells.range)?;
             if !cells.are(&bytes) {
@@ -172,7 +176,7 @@ pub(super) fn read(
         }
     };
     if now.duration_since(file.metadata()?.modified()?).is_ok_and(|age| age > TOUCH_EVERY) {
-        // On a disk that is read-only by now, it is still a hit.
+        // Ignore errors: the read is still a hit if the disk has become read-only.
         let _ = file.set_modified(now);
     }
     Ok(Some(bytes))
@@ -187,7 +191,7 @@ fn read_pages(file: &File, cells: &Cells, range: &Range<u32>) -> io::Result<Opti
     Ok(cells.have_pages(&pages, &bytes, &sums).then(|| bytes.slice(within(range.start)..within(range.end))))
 }
 
-/// Returns fewer bytes if the file ends before.
+/// Reads a range of a file. Returns fewer bytes if the file ends early.
 fn read_at(file: &File, range: &Range<u32>) -> io::Result<Bytes> {
     let mut bytes = Vec::with_capacity(range.len());
     while bytes.len() < range.len() {
@@ -196,17 +200,17 @@ fn read_at(file: &File, range: &Range<u32>) -> io::Result<Bytes> {
             break;
         }
     }
-    // An allocator may have given more room than was asked for.
+    // The allocator may have provided more capacity than was requested.
     bytes.truncate(range.len());
     Ok(bytes.into())
 }
 
-/// The bytes that a file takes on its disk.
+/// Returns the disk space that a file occupies, in bytes.
 pub(super) fn room(file: &Metadata) -> u64 {
     file.blocks() * 512
 }
 
-/// Other programs remove files, too.
+/// Maps `NotFound` to `None`, because other programs remove cache files too.
 pub(super) fn if_there<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),

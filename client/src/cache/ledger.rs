@@ -1,6 +1,8 @@
-//! The one record that the programs of a cache share: its settings, and how many bytes it has (`docs/internals/formats.md`).
+//! The ledger is the only record that a cache's programs share. It holds the cache's settings and its size in
+//! bytes (`docs/internals/formats.md`).
 //!
-//! It is never synced. If it is damaged, there is no cache until a program that may create one writes it again, and counts the files.
+//! The ledger is never synced. If it is damaged, the cache counts as absent until a program that may create a
+//! cache rewrites the ledger and recounts the files.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -18,9 +20,9 @@ pub(super) struct Ledger {
     pub ttl: Duration,
     pub flash: bool,
     pub used: u64,
-    /// When the files were counted. The epoch: never.
+    /// When the files were last counted, or the Unix epoch if they never were.
     pub pruned_at: SystemTime,
-    /// The last use of the youngest file that had to make room.
+    /// The last use of the most recently used file that was evicted.
     pub evicted_to: SystemTime,
 }
 
@@ -39,7 +41,7 @@ impl Ledger {
         self.flash = flash.unwrap_or(self.flash);
     }
 
-    /// The same settings, for files that were not counted yet.
+    /// Returns a ledger with the same settings, for files that have not been counted yet.
     pub fn uncounted(&self) -> Ledger {
         Ledger { size: self.size, ttl: self.ttl, flash: self.flash, ..Ledger::default() }
     }
@@ -48,7 +50,8 @@ impl Ledger {
         self.pruned_at != UNIX_EPOCH
     }
 
-    /// Whether the cache is about full, and has had to remove what was used a short while ago.
+    /// Returns whether the cache is being scanned: it is nearly full, and has had to evict recently used
+    /// contents.
     pub fn is_scanned(&self, capacity: u64) -> bool {
         self.used > capacity - capacity / 8 && self.evicted_to.elapsed().is_ok_and(|age| age < SCAN_WITHIN)
     }

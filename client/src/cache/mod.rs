@@ -1,7 +1,8 @@
-//! The cache of contents on this host's disk, which all programs of one local user share (ADR 0049).
+//! The on-disk cache of file contents, shared by all programs of one local user on this host (ADR 0049).
 //!
-//! `files` is the directory, `ledger` its settings and its count of bytes, and `prune` frees room. They block, so this file runs them on
-//! threads that no read depends on (CA-2). `contents/cached.rs` uses it for reads and writes.
+//! `files` manages the cache directory, `ledger` stores the settings and the byte count, and `prune` frees
+//! space. These modules block, so this file runs them on threads that no read depends on (CA-2).
+//! `contents/cached.rs` uses the cache for reads and writes.
 
 mod files;
 mod ledger;
@@ -28,33 +29,39 @@ pub use self::prune::Pruned;
 use self::threads::Threads;
 use crate::metrics::{CacheMetrics, Counter};
 
-/// Threads that read the cache. If its disk hangs, they are all that hangs.
+/// Number of threads that read the cache. If the cache's disk hangs, only these threads block.
 const READERS: usize = 8;
-/// Contents that wait to be written to the cache: a span of the largest size, and a little more. Further ones are dropped.
+/// Maximum number of bytes waiting to be written to the cache: slightly more than the largest span. Further
+/// contents are dropped.
 const WAITING_BYTES_MAX: usize = 128 << 20;
-/// A look that takes longer is late, and the cluster is asked, too.
+/// Time after which a cache lookup counts as late, and the read is also sent to the cluster.
 const LATE_AFTER: Duration = Duration::from_millis(100);
-/// A client that closes waits this long for its contents to be written.
+/// How long a closing client waits for its pending contents to be written.
 const FLUSH_WITHIN: Duration = Duration::from_secs(2);
-/// What other programs have done to the directory is noticed after this time.
+/// How long the in-memory copy of the ledger is trusted. Changes by other programs are noticed after this
+/// time.
 const LEDGER_TRUSTED_FOR: Duration = Duration::from_secs(5);
 
-/// A directory that keeps what clients read from slow disks or write there ([`Client::use_cache`](crate::Client::use_cache)).
+/// A local directory that caches the contents that clients read from or write to slow disks
+/// ([`Client::use_cache`](crate::Client::use_cache)).
 ///
-/// Every cached byte is checked against the metadata when it is read. So the directory may be damaged or removed at any time, and any
-/// number of programs of one local user can share it. Its methods block while they work on the directory.
+/// Every cached byte is verified against the metadata when it is read. The directory may therefore be damaged
+/// or removed at any time, and any number of programs of one local user can share it. The methods block while
+/// they access the directory.
 #[derive(Debug, Clone)]
 pub struct Cache(Arc<Inner>);
 
-/// Changes of the settings of a [`Cache`]. The directory remembers them, and they hold for all programs.
+/// Changes to the settings of a [`Cache`]. Settings are stored in the cache directory, and apply to all
+/// programs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CacheSettings {
-    /// In bytes; 0 is no limit. A new cache has 10 GiB. It always leaves a tenth of its disk free.
+    /// Size limit in bytes, or 0 for no limit. The default is 10 GiB. The cache always leaves a tenth of its
+    /// disk free.
     pub size: Option<u64>,
-    /// Contents that were not used for this long are pruned. A new cache has 7 days.
+    /// Time after which unused contents are pruned. The default is 7 days.
     pub ttl: Option<Duration>,
-    /// Whether contents on flash are cached, too. In a new cache they are not.
+    /// Whether contents stored on flash are cached too. The default is false.
     pub flash: Option<bool>,
 }
 
@@ -62,13 +69,14 @@ pub struct CacheSettings {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CacheUsage {
-    /// As in [`CacheSettings`].
+    /// The size limit, as in [`CacheSettings`].
     pub size: u64,
     pub ttl: Duration,
     pub flash: bool,
-    /// Bytes on its disk. After files were removed by hand, it is too high until the cache is pruned.
+    /// Bytes that the cache uses on its disk. If files were removed by hand, the value is too high until the
+    /// cache is pruned.
     pub used: u64,
-    /// The bytes that it may have now, by its size and the room on its disk.
+    /// Bytes that the cache may currently use, given its size limit and the free space on its disk.
     pub capacity: u64,
 }
 
@@ -78,9 +86,10 @@ struct Inner {
     readers: Threads,
     writer: Threads,
     waiting: Arc<Semaphore>,
-    /// When the ledger was read, and what it said. `None` inside: there is no cache.
+    /// When the ledger was last read, the usage at that time (`None` if there is no cache), and whether the
+    /// cache was being scanned.
     seen: Mutex<Option<(Instant, Option<CacheUsage>, bool)>>,
-    /// Lives while a late look has not ended.
+    /// Alive while a late lookup is still running.
     late: Mutex<Weak<()>>,
     has_warned: AtomicBool,
     late_looks: Counter,
@@ -95,31 +104,34 @@ struct Inner {
 pub(crate) struct Partition {
     pub cache: Cache,
     folder: Arc<Path>,
-    /// What was read must be there when the cluster is not, also during a scan.
+    /// Whether all contents are admitted, even during a scan. Set if everything that was read must stay
+    /// available while the cluster is unreachable.
     pub takes_all: Arc<AtomicBool>,
 }
 
-/// What a look has found.
+/// The result of a cache lookup.
 #[derive(Debug)]
 pub(crate) enum Lookup {
     Hit(Bytes),
-    /// The cache would take these cells.
+    /// The cells are not cached, but the cache would accept them.
     Miss,
     Unwanted,
 }
 
 impl Cache {
-    /// Creates a cache in `directory`, or changes the settings of the one that is there. If it is removed later, it is created again.
+    /// Creates a cache in `directory`, or changes the settings of the existing cache. If the cache is removed
+    /// later, it is recreated.
     ///
     /// # Errors
-    /// If the directory cannot be written, or belongs to another user.
+    /// Fails if the directory cannot be written, or belongs to another user.
     pub fn open(directory: impl Into<PathBuf>, settings: CacheSettings) -> io::Result<Cache> {
         let cache = Cache::of(Files::new(directory.into(), true));
         cache.0.files.change_ledger(|ledger| ledger.set(settings))?;
         Ok(cache)
     }
 
-    /// Uses the cache in `directory` whenever there is one, and creates none. This does not touch the disk.
+    /// Returns a handle that uses the cache in `directory` whenever it exists, but never creates it. Does not
+    /// access the disk.
     pub fn existing(directory: impl Into<PathBuf>) -> Cache {
         Cache::of(Files::new(directory.into(), false))
     }
@@ -147,10 +159,11 @@ impl Cache {
         self.0.files.usage(&self.0.files.ledger()?)
     }
 
-    /// Counts the cache again, and removes what has outlived the TTL. If it is full, this also removes what was used longest ago.
+    /// Recounts the cache's size, and removes contents that have outlived the TTL. If the cache is full, also
+    /// removes the least recently used contents.
     ///
     /// # Errors
-    /// As [`Cache::usage`].
+    /// See [`Cache::usage`].
     pub fn prune(&self) -> io::Result<Pruned> {
         self.0.prune(prune::Goal::Tidy)
     }
@@ -163,23 +176,24 @@ impl Cache {
         self.0.prune(prune::Goal::Empty)
     }
 
-    /// Starts a thread of the lowest priority, which prunes the cache whenever no program has done so for `period`. It ends after the last
-    /// clone of this is dropped. A full cache makes room without it.
+    /// Starts a lowest-priority thread that prunes the cache whenever no program has done so for `period`.
+    /// The thread exits after the last clone of this handle is dropped. A full cache frees space even without
+    /// the thread.
     ///
     /// # Errors
-    /// If no thread can be started.
+    /// Fails if the thread cannot be started.
     pub fn prune_every(&self, period: Duration) -> io::Result<()> {
         self.prune_with_nice(period, 19)
     }
 
-    /// As [`Cache::prune_every`], with another priority.
+    /// Like [`Cache::prune_every`], but with the given nice value.
     ///
     /// # Errors
-    /// If no thread can be started.
+    /// Fails if the thread cannot be started.
     pub fn prune_with_nice(&self, period: Duration, nice: u8) -> io::Result<()> {
         let cache = Arc::downgrade(&self.0);
         let work = move || {
-            // On Linux this concerns the calling thread alone.
+            // On Linux, this affects only the calling thread.
             let _ = rustix::process::setpriority_process(None, nice.into());
             while let Some(cache) = cache.upgrade() {
                 let since = |ledger: Ledger| ledger.pruned_at.elapsed().unwrap_or(period);
@@ -194,7 +208,7 @@ impl Cache {
         std::thread::Builder::new().name("eggs-cache-tidy".to_owned()).spawn(work).map(drop)
     }
 
-    /// All but what a client counts itself.
+    /// Returns the cache's metrics, except for the ones that each client counts itself.
     pub(crate) fn metrics(&self) -> CacheMetrics {
         let usage = self.0.seen.lock().and_then(|(_, usage, _)| usage);
         CacheMetrics {
@@ -225,7 +239,7 @@ impl Inner {
         Ok(pruned)
     }
 
-    /// Counts a failure of the directory, and logs the first one.
+    /// Counts an I/O error in the cache directory, and logs the first such error.
     fn tolerate<T>(&self, result: io::Result<T>) -> Option<T> {
         if let Err(error) = &result
             && error.kind() != io::ErrorKind::NotFound
@@ -239,7 +253,7 @@ impl Inner {
         result.ok()
     }
 
-    /// What the ledger has said lately: the usage, and whether the cache is being scanned.
+    /// Returns the usage and whether the cache is being scanned, if the ledger was read recently enough.
     fn seen_lately(&self) -> Option<(Option<CacheUsage>, bool)> {
         let (at, usage, is_scanned) = (*self.seen.lock())?;
         (at.elapsed() < LEDGER_TRUSTED_FOR).then_some((usage, is_scanned))
@@ -253,21 +267,22 @@ impl Inner {
         (usage, is_scanned)
     }
 
-    /// `None`: contents of this class are not cached. Otherwise whether a file for this block may be created.
+    /// Returns whether a cache file may be created for this block, or `None` if contents of this storage
+    /// class are not cached.
     fn admits(&self, block: BlockId, class: u8) -> Option<bool> {
         let (usage, is_scanned) = self.seen_lately().unwrap_or_else(|| self.see());
         let usage = usage.filter(|usage| usage.takes(class))?;
         Some(usage.capacity.max(usage.used) > 0 && (!is_scanned || gets_in_during_scan(block)))
     }
 
-    /// Writes bytes of a span, and makes room as needed (CA-3).
+    /// Writes bytes of a span, and frees space as needed (CA-3).
     fn store(&self, path: &Path, span: SpanFile, offset: u32, bytes: &[u8]) -> io::Result<()> {
         for (step, at) in bytes.chunks(files::STEP_BYTES).zip((offset..).step_by(files::STEP_BYTES)) {
             let ledger = self.files.ledger()?;
             let usage = self.files.usage(&ledger)?;
             let wanted = step.len() as u64;
             if wanted > usage.capacity {
-                // Others have filled its disk.
+                // Other data has filled the cache's disk.
                 if usage.used > usage.capacity {
                     self.prune(prune::Goal::Tidy)?;
                 }
@@ -295,12 +310,13 @@ impl Partition {
         files::path(&self.folder, block)
     }
 
-    /// False if it is known that the cache has nothing of this class.
+    /// Returns false if the cache is known to hold nothing of this storage class.
     pub fn may_have(&self, class: u8) -> bool {
         self.cache.0.seen_lately().is_none_or(|(usage, _)| usage.is_some_and(|usage| usage.takes(class)))
     }
 
-    /// Reads a range inside these cells. `is_late` is called once if that takes long, or at once if an earlier look still does.
+    /// Reads a range within these cells. Calls `is_late` once if the lookup is slow, or immediately if an
+    /// earlier slow lookup is still running.
     pub async fn look(&self, cells: Cells, range: Range<u32>, class: u8, is_late: impl FnOnce()) -> Lookup {
         let inner = Arc::clone(&self.cache.0);
         let path = self.path(cells.block);
@@ -328,7 +344,7 @@ impl Partition {
         looking.await.unwrap_or(Lookup::Unwanted)
     }
 
-    /// Adds whole cells of a span in the background, unless too many are waiting.
+    /// Adds whole cells of a span in the background, unless too many bytes are already waiting.
     pub fn offer(&self, span: SpanFile, class: u8, offset: u32, bytes: Bytes) {
         let inner = Arc::clone(&self.cache.0);
         let path = self.path(span.block);
@@ -349,14 +365,15 @@ impl Partition {
         }));
     }
 
-    /// Adds whole cells, also during a scan, and waits until they are written.
+    /// Adds whole cells, even during a scan, and waits until they are written.
     pub async fn store(&self, span: SpanFile, offset: u32, bytes: Bytes) -> io::Result<()> {
         let inner = Arc::clone(&self.cache.0);
         let path = self.path(span.block);
         self.cache.0.writer.finish(move || inner.store(&path, span, offset, &bytes)).await
     }
 
-    /// Whether the cache has these cells, intact. That does not count as a use of them.
+    /// Returns whether the cache has an intact copy of these cells. This does not count as a use of the
+    /// cells.
     pub async fn has(&self, cells: Cells) -> io::Result<bool> {
         let path = self.path(cells.block);
         let read = move || files::read(&path, &cells, &cells.range, SystemTime::UNIX_EPOCH);
@@ -366,7 +383,7 @@ impl Partition {
         }
     }
 
-    /// Removes all of a span, and returns the bytes that this has freed.
+    /// Removes a whole span from the cache, and returns the number of bytes freed.
     pub async fn remove(&self, block: BlockId) -> io::Result<u64> {
         let inner = Arc::clone(&self.cache.0);
         let path = self.path(block);
@@ -378,7 +395,7 @@ impl Partition {
         self.cache.0.readers.finish(move || cache.usage()).await
     }
 
-    /// Waits a short while for what was offered.
+    /// Waits up to `FLUSH_WITHIN` for the background writes to finish.
     pub async fn flush(&self) {
         let all = self.cache.0.waiting.acquire_many(eggs_wire::memory::scaled(WAITING_BYTES_MAX) as u32);
         let _ = tokio::time::timeout(FLUSH_WITHIN, all).await;

@@ -1,4 +1,5 @@
-//! Counts a cache and makes room in it, in two walks and with constant memory. One program does so at a time, while the others go on.
+//! Recounts a cache and frees space in it, using two directory walks and constant memory. Only one program
+//! prunes at a time, while other programs keep using the cache.
 
 use std::fs::{self, Metadata};
 use std::io;
@@ -10,7 +11,7 @@ use eggs_client_core::cache::Ages;
 use super::files::{Files, if_there, room};
 use super::ledger::Ledger;
 
-/// What pruning has removed from a [`Cache`](super::Cache), and what is left.
+/// The amount that pruning removed from a [`Cache`](super::Cache), and the amount left.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Pruned {
@@ -22,7 +23,7 @@ pub struct Pruned {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Goal {
     Tidy,
-    /// Nothing is done if there is room for this many bytes by now.
+    /// Free enough space for this many bytes. Does nothing if the space has become available in the meantime.
     RoomFor(u64),
     Empty,
 }
@@ -71,7 +72,7 @@ pub(super) fn run(files: &Files, goal: Goal) -> io::Result<Pruned> {
     }
     let left = ages.total().saturating_sub(pruned.removed_bytes - expired);
     let after = files.change_ledger(|ledger| {
-        // What others have added meanwhile may count twice, which is on the safe side.
+        // Bytes that other programs added during the walk may be counted twice, which errs on the safe side.
         ledger.used = left + ledger.used.saturating_sub(before.used);
         ledger.pruned_at = now;
         ledger.evicted_to = now.checked_sub(youngest).unwrap_or(ledger.evicted_to);

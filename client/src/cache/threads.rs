@@ -1,4 +1,5 @@
-//! Threads for a disk that may hang. They are not the runtime's, which would wait for them when it ends.
+//! A thread pool for a disk that may hang. The runtime's blocking pool is not used, because the runtime would
+//! wait for hung threads at shutdown.
 
 use std::io;
 use std::sync::mpsc::{self, Receiver, SyncSender};
@@ -7,12 +8,12 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-/// Jobs that wait for a thread. Further ones are dropped.
+/// Maximum number of queued jobs. Further jobs are dropped.
 const WAITING_MAX: usize = 4096;
 
 type Job = Box<dyn FnOnce() + Send>;
 
-/// They start with the first job, and end after this is dropped.
+/// A pool of threads that start with the first job, and exit after the pool is dropped.
 #[derive(Debug)]
 pub(super) struct Threads {
     name: &'static str,
@@ -25,14 +26,14 @@ impl Threads {
         Threads { name, count, jobs: OnceLock::new() }
     }
 
-    /// The receiver gets an error if the job was dropped.
+    /// Queues a job and returns a receiver for its result. The receiver gets an error if the job was dropped.
     pub fn run<T: Send + 'static>(&self, job: impl FnOnce() -> T + Send + 'static) -> oneshot::Receiver<T> {
         let (done, result) = oneshot::channel();
         let _ = self.jobs.get_or_init(|| self.start()).try_send(Box::new(move || drop(done.send(job()))));
         result
     }
 
-    /// As [`Threads::run`], for a caller that needs the job done.
+    /// Like [`Threads::run`], but waits for the result, and fails if the job was dropped.
     pub async fn finish<T: Send + 'static>(
         &self,
         job: impl FnOnce() -> io::Result<T> + Send + 'static,

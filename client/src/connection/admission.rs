@@ -1,11 +1,12 @@
-//! How a client gets into a closed cluster, and stays in.
+//! Authenticates a client to a closed cluster, and keeps its credentials valid.
 //!
-//! With the cluster secret, it shows that it has the secret as soon as it learns that the cluster is closed. With a login, it gets passes
-//! from the registry. A pass ends after four epochs, by the registry's count. So the client asks for a new one when an epoch has passed,
-//! and when it is refused. While the registry is away no epoch ends, and the old pass serves (WI-10).
+//! A client with the cluster secret proves that it has the secret as soon as it learns that the cluster is
+//! closed. A client with a login gets passes (access tokens) from the registry. A pass expires after four of
+//! the registry's epochs, so the client requests a new pass after one epoch, and whenever its pass is
+//! rejected. While the registry is offline, the epoch does not advance and the old pass stays valid (WI-10).
 //!
-//! A client with a login shows a pass from its first request on, though an invalid one until it has another. So a closed cluster never
-//! takes it for the local user who runs the cluster (WI-13).
+//! A client with a login presents a pass from its first request on, using an invalid pass until it has a real
+//! one. A closed cluster therefore never mistakes it for the local user who runs the cluster (WI-13).
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -25,11 +26,12 @@ use crate::connection::peer::Peer;
 use crate::connection::shared::Shared;
 use crate::error::{ClientError, Result};
 
-/// A request that was refused late still leaves this much time for a new pass.
+/// Minimum timeout for fetching a new pass, even if the rejected request is close to its deadline.
 const GET_TIMEOUT_MIN: Duration = Duration::from_secs(1);
-/// How long a denial waits for the word of the registry that the user has no new grant. Longer than an election takes.
+/// How long a denied request waits for the registry to confirm that the user has no new grant. Longer than an
+/// election takes.
 const DENIAL_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a new pass is asked for in the background.
+/// Timeout for renewing a pass in the background.
 const RENEW_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Shared {
@@ -37,7 +39,8 @@ impl Shared {
         self.passes.as_ref()?.source.login()
     }
 
-    /// From the next map on, the file gets the addresses of new replicas of the registry.
+    /// Sets the login's file. Starting with the next cluster map, the addresses of new registry replicas are
+    /// added to that file.
     pub fn keep_login_in(&self, file: PathBuf) {
         self.renew_login_from(file.clone());
         if let Some(passes) = &self.passes {
@@ -45,12 +48,12 @@ impl Shared {
         }
     }
 
-    /// Adds new replicas of the registry to the file of the login. One that was made while a single host ran would otherwise lead only
-    /// there.
+    /// Adds the addresses of new registry replicas to the login file. Otherwise a login that was created on a
+    /// single-host cluster would only ever point to that host.
     pub fn keep_addresses(&self, map: &pb::ClusterMapReply) {
         let Some(passes) = &self.passes else { return };
         let Some((file, login)) = passes.file.get().zip(self.current_login()) else { return };
-        // A cluster that lets this client in for another reason is not the one that the login is for.
+        // If the cluster admits this client without accepting the login, it is not the login's cluster.
         if self.role().is_none() {
             return;
         }
@@ -72,7 +75,7 @@ impl Shared {
         self.passes.as_ref()?.asked.lock().rights.as_ref().map(|(role, _)| *role)
     }
 
-    /// Whether the last pass lets its user write nowhere.
+    /// Returns whether the latest pass gives its user no write access anywhere.
     pub fn only_reads(&self) -> bool {
         let writes = |role| matches!(role, pb::UserRole::Writer | pb::UserRole::Admin);
         let only_reads = |(role, grants): &(_, Vec<pb::Grant>)| {
@@ -85,12 +88,13 @@ impl Shared {
         self.passes.as_ref()?.asked.lock().rights.clone()
     }
 
-    /// Changes with the role, the grants or the ways of the last pass.
+    /// Returns a counter that changes whenever a new pass has a different role, grants or ways (ancestors of
+    /// areas).
     pub fn rights_since(&self) -> u64 {
         self.passes.as_ref().map_or(0, |passes| passes.asked.lock().rights_since)
     }
 
-    /// The directories that lead to the areas of the last pass.
+    /// Returns the ancestor directories of the areas in the latest pass.
     pub fn ways(&self) -> Vec<u64> {
         self.passes.as_ref().map(|passes| passes.asked.lock().ways.clone()).unwrap_or_default()
     }
@@ -99,14 +103,14 @@ impl Shared {
         self.passes.as_ref()?.asked.lock().owner
     }
 
-    /// Whether the last pass lets its user write in an inode that lists these areas.
+    /// Returns whether the latest pass lets its user write to an inode that belongs to these areas.
     pub fn writes_in(&self, areas: &[u64]) -> bool {
         self.rights().is_none_or(|(role, grants)| {
             Role::of_user(role) >= Some(Role::Writer) || granted(&grants, areas) >= Role::Writer
         })
     }
 
-    /// Whether the last pass may have a place that its user only reads.
+    /// Returns whether the latest pass may give its user read-only access to some directory.
     pub fn reads_more_than_it_writes(&self) -> bool {
         let reads = |(role, grants): (_, Vec<pb::Grant>)| {
             grants.iter().map(pb::Grant::role).chain([role]).any(|role| role == pb::UserRole::Reader)
@@ -114,7 +118,7 @@ impl Shared {
         self.rights().is_some_and(reads) && !self.writes_in(&[])
     }
 
-    /// Takes in whether the cluster is closed.
+    /// Records that the cluster is closed, if `access` reports that.
     pub fn learn_access(&self, access: Option<&pb::Access>) {
         if access.is_some_and(|access| access.closed) {
             self.is_closed.store(true, Ordering::Relaxed);
@@ -122,14 +126,15 @@ impl Shared {
         }
     }
 
-    /// From now on, this client shows what it has, and encrypts. There is no way back (WI-11).
+    /// Makes this client present its credentials and encrypt from now on. This cannot be undone (WI-11).
     fn close_trust(&self) {
         if let Some(trust) = self.trust.as_ref().filter(|trust| !trust.is_closed()) {
             trust.close();
         }
     }
 
-    /// Counts what this client has shown of itself, for [`Shared::show_more`].
+    /// Returns a counter that increases whenever this client's credentials change, for use with
+    /// [`ClientShared::refresh_credentials`].
     pub fn shown(&self) -> u64 {
         match (&self.passes, &self.trust) {
             (Some(passes), _) => passes.asked.lock().passes,
@@ -138,8 +143,8 @@ impl Shared {
         }
     }
 
-    /// Gets the first pass of a client with a login. An open cluster answers also if it does not accept the login, so that is no error. A
-    /// closed one refuses the next request.
+    /// Fetches the first pass of a client with a login. A rejected login is not an error here: an open
+    /// cluster serves the client anyway, and a closed cluster rejects the next request.
     pub async fn log_in(self: &Arc<Self>, timeout: Duration) -> Result<()> {
         match &self.passes {
             Some(passes) => self.get_pass(passes, timeout).await.map(drop),
@@ -147,11 +152,12 @@ impl Shared {
         }
     }
 
-    /// Called when a port has refused a request; `shown` is what had been shown before it. Returns whether the cluster sees more of this
-    /// client now, so that asking again may help.
+    /// Tries to get new credentials after a port has rejected a request. `shown` is the credential counter
+    /// from before the request. Returns whether the credentials have changed since then, so that a retry may
+    /// succeed.
     pub async fn show_more(self: &Arc<Self>, shown: u64, deadline: Deadline) -> Result<bool> {
         let Some(passes) = &self.passes else {
-            // The cluster was closed a moment ago, and the map does not say so yet.
+            // The cluster was closed a moment ago, and the map does not show that yet.
             self.close_trust();
             return Ok(self.shown() != shown);
         };
@@ -167,7 +173,7 @@ impl Shared {
         }
     }
 
-    /// Asks for a new pass in the background, if the last one was asked for an epoch ago.
+    /// Requests a new pass in the background if the last request was at least an epoch ago.
     pub fn renew_pass_soon(self: &Arc<Self>) {
         let due = self.passes.as_ref().filter(|passes| passes.is_due());
         if due.is_none_or(|passes| passes.asking.try_lock().is_err()) {
@@ -186,8 +192,9 @@ impl Shared {
         });
     }
 
-    /// Called when a service has denied a request; `shown` is what had been shown before it. Returns whether this client's user has other
-    /// rights by now. A new grant ends no pass, so only asking finds it.
+    /// Returns whether the user's rights have changed since a service denied a request. `shown` is the
+    /// credential counter from before the request. A new grant does not invalidate passes, so the client can
+    /// only discover it by requesting a new pass.
     pub async fn has_new_rights(self: &Arc<Self>, shown: u64) -> bool {
         let Some(passes) = &self.passes else { return false };
         let is_new = || passes.asked.lock().rights_since > shown;
@@ -204,7 +211,7 @@ impl Shared {
         is_new()
     }
 
-    /// Sends a request, and again if it was denied and the user has other rights by now.
+    /// Sends a request, and retries it once if it was denied and the user's rights have changed since.
     pub async fn with_new_rights<T, F: Future<Output = T>>(
         self: &Arc<Self>,
         send: impl Fn() -> F,
@@ -220,7 +227,7 @@ impl Shared {
         }
     }
 
-    /// Shows this pass from now on.
+    /// Uses this pass for all further requests.
     pub fn take_pass(&self, pass: &pb::Pass) {
         if let Some((passes, trust)) = self.passes.as_ref().zip(self.trust.as_ref()) {
             let mut asked = passes.asked.lock();
@@ -229,7 +236,7 @@ impl Shared {
         }
     }
 
-    /// Asks for an access key, with the login of a gateway or with the cluster secret.
+    /// Fetches an access key, authenticating with a gateway's login or with the cluster secret.
     pub async fn get_access_key(self: &Arc<Self>, id: &str, timeout: Duration) -> Result<pb::OpenAccessKey> {
         let ask = |login: Option<Login>| {
             let get = pb::GetAccessKey { id: id.to_owned(), login: login.as_ref().map(shown) };
@@ -245,7 +252,8 @@ impl Shared {
         }
     }
 
-    /// Returns false if the registry does not accept the login, or the key is gone.
+    /// Fetches and installs a new pass. Returns false if the registry rejects the login, or the access key
+    /// was deleted.
     fn get_pass<'a>(
         self: &'a Arc<Self>,
         passes: &'a Passes,

@@ -1,5 +1,5 @@
-//! Every metadata request goes through here: to shards, coordinator and registry. The loop itself is
-//! [`ask`](eggs_wire_core::ask::ask), which other parts of a cluster and the simulation run too.
+//! Sends all metadata requests to the shards, the coordinator and the registry. The retry loop itself is
+//! [`ask`](eggs_wire_core::ask::ask), which other cluster components and the simulation also use.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,17 +19,18 @@ use crate::connection::shared::Shared;
 use crate::error::{ClientError, Refusal, Result};
 use crate::metrics::Kind;
 
-/// A leader answers a bulk write that has waited this long in its queue.
+/// Time after which a leader replies to a bulk write that is still waiting in its queue.
 const QUEUED_MAX: Duration = Duration::from_secs(2);
 
-/// How long an operation may take, and when it began.
+/// The start time and time limit of an operation.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Deadline {
     started: Instant,
     timeout: Duration,
-    /// The leader may keep the request for this long, so that much silence is normal.
+    /// How long the leader may hold the request, during which the lack of a reply is normal.
     kept: Duration,
-    /// The operation has this long again after a leader has slowed the client (CL-35). Zero for a hard deadline.
+    /// The new time limit that starts whenever a leader throttles the client (CL-35). Zero for a hard
+    /// deadline.
     renewal: Duration,
 }
 
@@ -42,7 +43,8 @@ impl Slowed {
         *self.0.lock() = Some(Instant::now());
     }
 
-    /// Moves a deadline that is not hard. Its operation may have waited for the write that was slowed, or consist of several.
+    /// Extends a soft deadline if the client was throttled. The deadline's operation may have waited for the
+    /// throttled write, or may consist of several writes.
     pub fn extend(&self, deadline: Deadline) -> Deadline {
         let Some(slowed_at) = *self.0.lock() else { return deadline };
         if deadline.renewal.is_zero() {
@@ -59,13 +61,13 @@ impl Deadline {
         Deadline { started: Instant::now(), timeout, kept: Duration::ZERO, renewal: Duration::ZERO }
     }
 
-    /// A deadline that begins again whenever a leader says that it is overloaded.
+    /// Creates a soft deadline, which restarts whenever a leader reports that it is overloaded.
     pub fn unless_slowed(timeout: Duration) -> Deadline {
         Deadline { renewal: timeout, ..Deadline::new(timeout) }
     }
 
-    /// For a large write, which may wait in the leader's queue. Other replicas get no copy of it for [`QUEUED_MAX`], or for a
-    /// quarter of a short timeout (CL-12).
+    /// Adjusts the deadline for a large write, which may wait in the leader's queue. The write is not sent to
+    /// other replicas for [`QUEUED_MAX`], or for a quarter of the timeout if that is shorter (CL-12).
     pub fn queued(self) -> Deadline {
         Deadline { kept: self.kept.max(QUEUED_MAX.min(self.timeout / 4)), ..self }
     }
@@ -90,13 +92,13 @@ impl Deadline {
     }
 }
 
-/// Asking this host again would not help.
+/// Wraps an error for which retrying on the same host would not help.
 pub(crate) fn hopeless<T>(error: ClientError) -> Outcome<Result<T>> {
     let words = error.to_string();
     Outcome::Hopeless(Err(error), words)
 }
 
-/// One try within `limit`. Everything but an answer is words.
+/// Runs one attempt with the timeout `limit`, and converts any failure to an `Outcome`.
 pub(crate) async fn within<R, T>(
     limit: Duration,
     call: impl Future<Output = Result<tonic::Response<R>, Status>>,
@@ -104,14 +106,15 @@ pub(crate) async fn within<R, T>(
     match tokio::time::timeout(limit, call).await {
         Ok(Ok(response)) => Ok(response.into_inner()),
         Ok(Err(status)) if matches!(status.code(), Code::OutOfRange | Code::Unimplemented) => {
-            // Too large a message, or not our protocol at all: the same again next time.
+            // The message is too large, or the server does not implement this protocol. A retry would fail in
+            // the same way.
             Err(hopeless(ClientError::protocol(reason(&status))))
         }
         Ok(Err(status)) if has_other_secret(&status) => {
             let why = format!("permission denied: {}", reason(&status));
             Err(hopeless(ClientError::refused(Refusal::PermissionDenied, why, "cluster")))
         }
-        // The port has refused, before the service saw the request.
+        // The port rejected the request before it reached the service.
         Ok(Err(status)) if matches!(status.code(), Code::Unauthenticated | Code::PermissionDenied) => {
             Err(Outcome::Refused(Err(ClientError::shut_out())))
         }
@@ -120,7 +123,7 @@ pub(crate) async fn within<R, T>(
     }
 }
 
-/// Says which hosts were asked, and what each said last.
+/// Builds an error that lists the hosts that were tried, with the last failure of each.
 fn unreachable(group: GroupId, unanswered: &Unanswered, map: &Map, after: Duration) -> ClientError {
     let what = match group {
         GroupId::CROSSDIR => "the coordinator".to_owned(),
@@ -140,9 +143,10 @@ fn unreachable(group: GroupId, unanswered: &Unanswered, map: &Map, after: Durati
 }
 
 impl Shared {
-    /// Asks `target` until there is an answer or the deadline has passed. `attempt` sends the request once: every
-    /// time the same one, with the same session and sequence (CL-10), and with its second argument as `pass_on`. If a closed
-    /// cluster refuses it and this client can show more of itself than it did, this asks once more.
+    /// Sends a request to `target` until there is a reply or the deadline has passed. `attempt` sends the
+    /// request once. It must send the same request each time, with the same session and sequence (CL-10), and
+    /// with its second argument as `pass_on`. If a closed cluster rejects the request and this client can get
+    /// newer credentials, the request is retried once.
     pub async fn ask<T, F: Future<Output = Outcome<Result<T>>>>(
         self: &Arc<Self>,
         kind: Kind,
@@ -169,7 +173,7 @@ impl Shared {
         self.ask_once(target, deadline, &attempt).await
     }
 
-    /// The same, but a refusal is the answer.
+    /// Like `ask`, but returns a rejection without retrying with newer credentials.
     pub async fn ask_once<T, F: Future<Output = Outcome<Result<T>>>>(
         self: &Arc<Self>,
         target: Target,
@@ -177,14 +181,15 @@ impl Shared {
         attempt: &impl Fn(Peer, bool) -> F,
     ) -> Result<T> {
         let group = target.group();
-        // The registry is where maps come from: it is asked with the one at hand.
+        // Maps come from the registry, so requests to the registry use the cached map without refreshing it.
         let is_registry = group == GroupId::SHUCKLE;
         let known = if is_registry { self.map_at_hand() } else { self.map() };
         let map = &*known;
         let patience = if group.shard().is_some() { &self.shard_patience } else { &self.other_patience };
         let began = self.asker.now();
         let attempt = |address: Arc<str>, pass_on| {
-            // Short pings detect a frozen host quickly, but would close every connection to a host that is short of CPU.
+            // Short pings detect a frozen host quickly, but would close every connection to a host that is
+            // short of CPU.
             let is_overdue = self.asker.now().saturating_sub(began) >= OVERDUE_AFTER;
             let choose = |peer: Peer| if is_overdue { peer.for_overdue_request() } else { peer };
             let asked = self.peer(&address).map(|peer| attempt(choose(peer), pass_on));

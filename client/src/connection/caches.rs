@@ -1,4 +1,4 @@
-//! The caches that hosts with this client's login serve, and the connections to them.
+//! Tracks the peer caches served by hosts that use this client's login, and the connections to them.
 
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -13,20 +13,22 @@ use crate::connection::peer::connect;
 use crate::connection::shared::Shared;
 use crate::error::{ClientError, Result};
 
-/// A list that is older is renewed in the background when it is used.
+/// Age after which the list of peers is refreshed in the background on its next use.
 const LIST_AGE_MAX: Duration = Duration::from_secs(3);
-/// The first read waits this long for the list.
+/// How long the first read waits for the list of peers.
 const LIST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How a client reads from the caches of other hosts ([`Client::use_peers`](crate::Client::use_peers)).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PeerSettings {
-    /// How long a peer may take to fetch a piece before the client fetches it, too. The default is 30 s.
+    /// How long a peer may take to fetch a piece before the client also fetches the piece itself. The default
+    /// is 30 s.
     pub timeout: Duration,
-    /// The speed of the peers in bytes per second, until it is measured. The default is 200 MB/s.
+    /// The assumed speed of the peers in bytes per second, until it has been measured. The default is 200
+    /// MB/s.
     pub rate: u64,
-    /// Whether a long read uses the disks or the bucket beside slow peers. It does by default.
+    /// Whether a long read uses the disks or the bucket in addition to slow peers. The default is true.
     pub hybrid: bool,
 }
 
@@ -40,7 +42,7 @@ impl Default for PeerSettings {
 pub(crate) struct Caches {
     pub settings: OnceLock<PeerSettings>,
     pub sources: Mutex<Sources>,
-    /// With the time when it was last asked for.
+    /// The peer group, with the time when its list was last requested.
     group: OnceCell<Mutex<(Instant, Arc<Group>)>>,
 }
 
@@ -59,7 +61,7 @@ impl Shared {
         }
     }
 
-    /// It is empty if the registry does not answer, or is of an earlier version.
+    /// Returns the peer group. The group is empty if the registry does not reply, or runs an earlier version.
     pub async fn peer_group(self: &Arc<Self>) -> Arc<Group> {
         let first = || async {
             Mutex::new((Instant::now(), self.renewed(&Group::default()).await.unwrap_or_default()))
@@ -78,10 +80,10 @@ impl Shared {
         Arc::clone(group)
     }
 
-    /// Lists the caches again, and keeps the connections of `old` that are still right.
+    /// Fetches the list of caches again, reusing the connections of `old` that are still valid.
     pub async fn renewed(self: &Arc<Self>, old: &Group) -> Option<Arc<Group>> {
         let mut listed = self.list_caches(pb::ListCaches::default(), LIST_TIMEOUT).await.ok()?;
-        // Peers see a pass of the group, and none of the cluster (CA-4).
+        // Peers only see a pass for the peer group, never a pass for the cluster (CA-4).
         let trust = Trust::of_secret(listed.secret[..].try_into().ok()?);
         trust.close();
         let is_same_group = old.listed.secret == listed.secret;

@@ -1,4 +1,4 @@
-//! Requests to shards and the coordinator: what is sent, and what an answer means.
+//! Builds requests to the shards and the coordinator, and interprets their replies.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,24 +27,26 @@ use crate::error::{ClientError, Result};
 use crate::metrics::Kind;
 use crate::types::ClusterSecret;
 
-/// One try of a metadata request; the coordinator itself answers "in progress" after 10 s. Others are asked
-/// while it goes on.
+/// Timeout for one attempt of a metadata request. The coordinator itself replies "in progress" after 10 s.
+/// Other replicas are tried while the attempt is still running.
 pub(super) const TRY_MAX: Duration = Duration::from_secs(15);
-/// Disks come back within the time after which they count as stale; a full cluster does not. So a writer waits
-/// for that time, while the janitor continues with other repairs.
+/// How long a write is retried when no block services are available. Offline disks come back within the time
+/// after which they count as stale, but a full cluster stays full. Writers therefore wait for that time,
+/// whereas the janitor moves on to other repairs.
 pub(crate) const NO_SPACE_TIMEOUT: Duration = Duration::from_secs(5);
-/// When the last host of an earlier version has been upgraded, or a cluster is new, shards do what is new within seconds.
+/// How long a write that needs a newer level is retried. Shards support new features within seconds after the
+/// last host has been upgraded, or after the cluster was created.
 pub(crate) const UPGRADE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Session and sequence of a write; zeros in reads.
+/// The session and sequence number of a write. Both are zero for reads.
 pub(super) type Ids = (SessionId, u64);
 pub(super) const READ: Ids = (SessionId(0), 0);
 
-/// A shard's answer, and the shared holds that it has granted with it.
+/// A shard's reply, and the shared holds (read delegations) that were granted with it.
 pub(super) type WithGrant = (shard_reply::Result, Option<pb::Shared>);
 
-/// Whether an operation that was refused may succeed later. `deadline` counts from the first answer: a cluster that has just come back
-/// needs a moment for its disks, however long it was away.
+/// Returns whether a rejected operation may succeed on a retry. `deadline` starts at the first reply, because
+/// a cluster that has just come back needs a moment for its disks, however long it was offline.
 fn worth_again(op: &write_op::Op, result: &pb::WriteResult, deadline: &Deadline, map: &Map) -> bool {
     let Some(write_result::Result::Error(error)) = &result.result else { return false };
     match ShardError::from_code(error.code) {
@@ -68,7 +70,8 @@ fn is_held(result: &pb::WriteResult) -> bool {
     matches!(&result.result, Some(write_result::Result::Error(error)) if error.held != 0)
 }
 
-/// Whether a shard or the coordinator has refused because of who asks. All services have the same code for that.
+/// Returns whether a shard or the coordinator rejected the request as unauthorized. All services use the same
+/// error code for that.
 fn is_denied<T>(answer: &Result<Result<T, pb::Error>>) -> bool {
     matches!(answer, Ok(Err(error)) if error.code == ShardError::Unauthorized.code())
 }
@@ -83,8 +86,8 @@ fn count_denied(answer: &Result<shard_reply::Result, pb::Error>) -> usize {
     reply.results.iter().filter(is_denied).count()
 }
 
-/// Whether a request is so long that pings and short requests should not wait behind it. The writes of a holder are exempt: its
-/// lease is short, so it must find a new leader quickly.
+/// Returns whether a request is so large that pings and short requests should not wait behind it. Writes from
+/// a client with holds are exempt: its lease is short, so it must find a new leader quickly.
 fn is_large(op: &shard_request::Op) -> bool {
     matches!(op, shard_request::Op::Write(write) if write.token == 0 && write.encoded_len() > ENVELOPE_BYTES_MAX)
 }
@@ -98,8 +101,8 @@ impl Shared {
         pb::RequestHeader { session: session.0, sequence, pass_on, ..self.header() }
     }
 
-    /// Sends a write with the numbers of a lane. A write that has failed or was dropped may still be under way, so only an answer frees
-    /// the lane for the next one.
+    /// Sends a write with the session and sequence number of a session slot. A write that failed or was
+    /// dropped may still be in progress, so only a reply frees the slot for the next write.
     pub(super) async fn in_lane<T, F: Future<Output = Result<T>>>(
         &self,
         write: impl FnOnce(Ids) -> F,
@@ -122,7 +125,8 @@ impl Shared {
         }
     }
 
-    /// Sends a read that this client may be able to answer itself, for the tickets that come with the answer. `None`: it is refused.
+    /// Sends a read to the shard even if this client could answer it from a hold, in order to get the tickets
+    /// that come with the reply. Returns `None` if the read is rejected.
     pub async fn read_past_holds<R: ShardRead>(
         self: &Arc<Self>,
         shard: ShardId,
@@ -131,20 +135,21 @@ impl Shared {
         self.shard_call(shard, request.op(), READ, self.deadline()).await?.ok().map(R::reply).transpose()
     }
 
-    /// As [`Shared::shard_read`], for a request about the shard as a whole: a refusal is an error that names the shard.
+    /// Like [`Shared::shard_read`], for a request about the whole shard. A rejection becomes an error that
+    /// names the shard.
     pub async fn ask_shard<R: ShardRead>(self: &Arc<Self>, shard: ShardId, request: R) -> Result<R::Reply> {
         let reply = self.shard_read(shard, request).await?;
         reply.map_err(|error| ClientError::from_shard(&error, format_args!("shard {shard}")))
     }
 
-    /// The same for a request about an inode, which a refusal names.
+    /// Like `shard_read`, for a request about an inode. A rejection becomes an error that names the inode.
     pub async fn ask_about<R: ShardRead>(self: &Arc<Self>, inode: InodeId, request: R) -> Result<R::Reply> {
         let reply = self.shard_read(inode.shard(), request).await?;
         reply.map_err(|error| ClientError::from_shard(&error, format_args!("inode {inode}")))
     }
 
-    /// Runs operations on one shard in one request. Returns the result of each, in order. Operations that are
-    /// refused only for now (a locked edge) are tried again until the deadline.
+    /// Runs operations on one shard in one request, and returns their results in order. Operations that fail
+    /// with a temporary error, such as a locked edge, are retried until the deadline.
     pub fn shard_write<'a>(
         self: &'a Arc<Self>,
         shard: ShardId,
@@ -153,8 +158,9 @@ impl Shared {
         self.write_and_repeat(shard, ops, self.deadline(), worth_again)
     }
 
-    /// Every write of a caller goes through here. An operation is repeated while another client holds its
-    /// directory (HO-6), or `repeats` says so.
+    /// Sends a write and retries its operations as needed. Every write from a caller goes through this
+    /// function. An operation is retried while another client holds its directory (HO-6), or if `repeats`
+    /// returns true.
     fn write_and_repeat(
         self: &Arc<Self>,
         shard: ShardId,
@@ -163,7 +169,7 @@ impl Shared {
         repeats: fn(&write_op::Op, &pb::WriteResult, &Deadline, &Map) -> bool,
     ) -> BoxFuture<'_, Result<Vec<pb::WriteResult>>> {
         if !self.moves_within.lock().is_empty() {
-            // Servers give such a copy the room that they give the parts of an upload.
+            // Servers give the copy made by a move the same space allowance as the parts of an upload.
             for op in &mut ops {
                 if let write_op::Op::PutSmall(pb::PutSmall { is_of_upload, .. })
                 | write_op::Op::LinkEden(pb::LinkEden { is_of_upload, .. }) = op
@@ -189,9 +195,9 @@ impl Shared {
                 let ops = again.iter().map(|&n| ops[n].clone()).collect();
                 let answers = match self.try_write(shard, ops, deadline).await {
                     Ok(answers) => answers,
-                    // The write may still happen, which a fence must know.
+                    // The write may still be applied, and a caller that uses a fence must know that.
                     Err(error) if results.iter().all(is_held) => return Err(error),
-                    // What was refused was answered: that says more than "no answer".
+                    // The earlier rejections are more informative than "no answer".
                     Err(_) => return Ok(results),
                 };
                 for (n, answer) in again.into_iter().zip(answers) {
@@ -206,7 +212,8 @@ impl Shared {
         self.shard_write(at.shard(), vec![op]).await?.pop().ok_or_else(|| ClientError::other_reply("write"))
     }
 
-    /// Runs an operation for each item, many in one request. If a request fails, that is the answer for each of its items.
+    /// Runs an operation for each item, in batches. If a request fails, each item in its batch gets that
+    /// error.
     pub async fn write_each<I, T>(
         self: &Arc<Self>,
         shard: ShardId,
@@ -224,7 +231,8 @@ impl Shared {
         answers
     }
 
-    /// As [`Shared::shard_write`], but it waits only for holds. Any other refusal is the answer.
+    /// Like [`Shared::shard_write`], but only retries operations that are blocked by a hold. Any other
+    /// rejection is returned.
     pub async fn shard_write_once(
         self: &Arc<Self>,
         shard: ShardId,
@@ -248,7 +256,8 @@ impl Shared {
         Ok(results)
     }
 
-    /// Sends a write past all holds of this client. Without `deadline`, it is repeated until there is an answer.
+    /// Sends a write directly, bypassing this client's holds. If `deadline` is `None`, retries until there is
+    /// a reply.
     pub fn send_as_is(
         self: &Arc<Self>,
         shard: ShardId,
@@ -273,7 +282,7 @@ impl Shared {
             let shown = self.shown();
             let mut answer = self.in_lane(send).await?;
             let denied = count_denied(&answer);
-            // The write is sent again only if none of it was done.
+            // Resend the write only if none of its operations was applied.
             if denied > 0 && Box::pin(self.has_new_rights(shown)).await && denied == count {
                 answer = Box::pin(self.in_lane(send)).await?;
             }
@@ -283,7 +292,7 @@ impl Shared {
                     Ok(reply.results)
                 }
                 Ok(_) => Err(ClientError::protocol("wrong number of results from a shard")),
-                // The whole request was refused: so was each of its operations.
+                // The whole request was rejected, so report the error for each operation.
                 Err(error) => {
                     let refused =
                         pb::WriteResult { result: Some(write_result::Result::Error(error)), time: 0 };
@@ -304,7 +313,7 @@ impl Shared {
         Box::pin(async move { Ok(calling.await?.map(|(reply, _)| reply)) })
     }
 
-    /// As [`Shared::shard_call`], and asks for shared holds with the request.
+    /// Like [`Shared::shard_call`], but also requests shared holds.
     pub(super) fn shard_call_sharing<'a>(
         self: &'a Arc<Self>,
         shard: ShardId,
@@ -332,7 +341,7 @@ impl Shared {
             let asking = self
                 .with_new_rights(|| self.ask(kind, Target::of(shard, &op), deadline, &attempt), is_denied);
             if let shard_request::Op::AwaitChange(_) | shard_request::Op::AwaitRecall(_) = &op {
-                // Its duration is no latency, so it is not measured.
+                // The duration of a long poll is not a latency, so do not measure it.
                 return asking.await;
             }
             self.counters.measure(kind, debug_span!("shard_request", %shard, op = op.name()), asking).await
@@ -365,13 +374,15 @@ impl Shared {
         outcome.map_or_else(nothing, |outcome| outcome.map(|answer| Ok(answer.map(|reply| (reply, granted)))))
     }
 
-    /// Runs a transaction about `what`. It is asked for again with the same session and sequence until there is an answer.
+    /// Runs a coordinator transaction, retrying with the same session and sequence until there is a reply.
+    /// `what` names the subject in errors.
     pub async fn transact<R: CrossdirRequest>(self: &Arc<Self>, request: R, what: &str) -> Result<R::Reply> {
         let reply = self.crossdir_make(request, pb::Placing::Unknown).await?;
         reply.map_err(|error| ClientError::from_crossdir(&error, what))
     }
 
-    /// As [`Shared::transact`], for new directories; with what the shard of their parent has said of them.
+    /// Like [`Shared::transact`], for creating directories. `placing` is what the parent's shard reported
+    /// about their placement.
     pub async fn crossdir_make<R: CrossdirRequest>(
         self: &Arc<Self>,
         request: R,
@@ -432,7 +443,7 @@ impl Shared {
         outcome.map_or_else(nothing, |outcome| outcome.map(Ok))
     }
 
-    /// With the secret, when it is needed and known here.
+    /// Adds the cluster secret to the header, if the request needs it and this client has it.
     pub(super) fn authorized(&self, header: pb::RequestHeader, shows_secret: bool) -> pb::RequestHeader {
         let secret = self.options.secret.as_ref().filter(|_| shows_secret);
         pb::RequestHeader { secret: secret.map(ClusterSecret::to_bytes).unwrap_or_default(), ..header }

@@ -1,4 +1,5 @@
-//! The shell of [`Holds`]: requests to shards pass through it, and one task runs its jobs.
+//! The I/O driver for [`Holds`] (write delegations). Requests to shards pass through it, and one background
+//! task runs its jobs.
 
 use std::pin::pin;
 use std::sync::{Arc, Weak};
@@ -27,37 +28,41 @@ use crate::connection::lease::{PAUSE, boot_time};
 use crate::connection::shared::Shared;
 use crate::error::{ClientError, Refusal, Result};
 
-/// When a client answers a change in a directory that it holds.
+/// When a client acknowledges a change in a directory that it holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum Durable {
-    /// When the change is durable.
+    /// Acknowledge the change once it is durable.
     #[default]
     AtOnce,
-    /// At once. It is durable some milliseconds later, or after [`Client::sync`].
+    /// Acknowledge the change immediately. It becomes durable some milliseconds later, or after
+    /// [`Client::sync`].
     AtSync,
 }
 
-/// A change that was answered before it was durable, and was not made: the cluster has refused it, or one before it.
+/// A change that was acknowledged before it was durable, and was then not applied because the cluster
+/// rejected it or an earlier change.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct LateFailure {
     pub directory: InodeId,
-    /// Empty for a change of attributes. Then `directory` is their inode.
+    /// The name that was changed. Empty for a change of attributes, in which case `directory` is the affected
+    /// inode.
     pub name: Bytes,
     pub error: ClientError,
-    /// The contents can be undeleted under this name.
+    /// The name under which the contents can be undeleted, if any.
     pub buried_as: Option<Bytes>,
-    /// The directory of `buried_as`: the same one, or one above it if it does not exist.
+    /// The directory that contains `buried_as`. This is `directory`, or an ancestor if `directory` does not
+    /// exist.
     pub buried_in: InodeId,
 }
 
 #[derive(Debug)]
 pub(crate) struct Holding {
     state: Mutex<State>,
-    /// Wakes the task.
+    /// Wakes the background task.
     work: Notify,
-    /// A job has ended.
+    /// Notified when a job has finished.
     progress: Notify,
     slowed: Arc<Slowed>,
 }
@@ -65,16 +70,16 @@ pub(crate) struct Holding {
 #[derive(Debug)]
 struct State {
     holds: Holds,
-    /// When the task wakes by itself.
+    /// When the background task's timer next fires.
     wakes_at: Option<Duration>,
 }
 
 /// # Holding directories
 impl Client {
-    /// From now on, this client holds directories that it changes often, and answers look-ups in them from
-    /// memory. Other clients that need such a directory wait until it is released: for milliseconds, or for up
-    /// to 6 s if this process dies or is stuck. `holder` names the client, for people.
-    /// Later calls have no effect.
+    /// Makes this client take holds (write delegations) on directories that it changes often, and serve
+    /// lookups in them from memory. Other clients that need a held directory wait until it is released, which
+    /// takes milliseconds, or up to 6 s if this process dies or hangs. `holder` is a human-readable name for
+    /// this client. Later calls have no effect.
     pub fn hold_directories(&self, holder: &str, durable: Durable) {
         self.shared.holding.get_or_init(|| {
             let holds = Holds::new(holder.to_owned(), entropy(), durable == Durable::AtSync);
@@ -91,7 +96,7 @@ impl Client {
         });
     }
 
-    /// Names the directory that takes queued contents whose own directories were removed. Call it after
+    /// Sets the directory that receives queued contents whose own directories were removed. Call this after
     /// [`Client::hold_directories`].
     #[doc(hidden)]
     pub fn set_top_of_holds(&self, top: InodeId) {
@@ -100,27 +105,27 @@ impl Client {
         }
     }
 
-    /// Waits until all changes that were answered so far are durable, or are among [`Client::late_failures`].
+    /// Waits until all changes acknowledged so far are durable, or are listed in [`Client::late_failures`].
     pub async fn sync(&self) -> Result<()> {
         let Some(holding) = self.shared.holding() else { return Ok(()) };
         holding.passed(holding.with(Holds::sync), self.shared.deadline()).await
     }
 
-    /// As [`Client::sync`], and then releases all directories.
+    /// Waits like [`Client::sync`], and then releases all held directories.
     pub async fn release_directories(&self) -> Result<()> {
         let Some(holding) = self.shared.holding() else { return Ok(()) };
         holding.with(Holds::end);
         self.sync().await?;
-        // The leases end by themselves, too.
+        // Wait only briefly, because the leases also expire on their own.
         let deadline = Deadline::new(holds::LIFETIME / 5);
         let _ = holding.when(deadline, |holds| holds.is_idle().then_some(())).await;
         Ok(())
     }
 
-    /// Returns each failure once.
+    /// Returns the late failures that have not been returned before.
     ///
-    /// After a failure this client refuses to remove and rename, since that may destroy the source of what was
-    /// lost. That ends with this call, or after 10 s.
+    /// After a failure, this client rejects removals and renames, because they might destroy the source of
+    /// the lost data. They are allowed again after this call, or after 10 s.
     pub fn late_failures(&self) -> Vec<LateFailure> {
         let failures = self.late_failures_unacknowledged();
         if !failures.is_empty() {
@@ -129,7 +134,7 @@ impl Client {
         failures
     }
 
-    /// The number of all late failures so far, also of those that were returned.
+    /// Returns the total number of late failures so far, including the ones already returned.
     #[doc(hidden)]
     pub fn late_failure_count(&self) -> u64 {
         self.shared.holding().map_or(0, |holding| holding.state.lock().holds.failure_count())
@@ -143,7 +148,8 @@ impl Client {
         }
     }
 
-    /// For a caller that tells its programs later, and then calls [`Client::acknowledge_late_failures`].
+    /// Returns the new late failures without allowing removals and renames again. Intended for a caller that
+    /// notifies its programs later, and then calls [`Client::acknowledge_late_failures`].
     #[doc(hidden)]
     pub fn late_failures_unacknowledged(&self) -> Vec<LateFailure> {
         let failures = self.shared.holding().map(|holding| holding.state.lock().holds.take_failures());
@@ -154,14 +160,15 @@ impl Client {
         failures.into_iter().flatten().map(late).collect()
     }
 
-    /// The directories and names whose changes were answered, and are not durable yet.
+    /// Returns the directories and names whose changes have been acknowledged but are not durable yet.
     pub fn unsynced(&self) -> Vec<(InodeId, Bytes)> {
         self.shared.holding().map_or_else(Vec::new, |holding| holding.state.lock().holds.unsent())
     }
 }
 
 impl Holding {
-    /// Calls the core, and wakes the task if that has made a job due earlier.
+    /// Runs `call` on the `Holds` state machine, and wakes the background task if a job has become due
+    /// earlier.
     fn with<T>(&self, call: impl FnOnce(&mut Holds) -> T) -> T {
         let mut state = self.state.lock();
         let result = call(&mut state.holds);
@@ -174,7 +181,7 @@ impl Holding {
         result
     }
 
-    /// Asks the core again whenever a job has ended.
+    /// Waits until `ask` returns a value, calling it again whenever a job finishes.
     async fn when<T>(&self, deadline: Deadline, mut ask: impl FnMut(&mut Holds) -> Option<T>) -> Result<T> {
         loop {
             let progress = self.progress.notified();
@@ -194,7 +201,7 @@ impl Holding {
     }
 }
 
-/// Tells the core if the caller of a queued change stops waiting.
+/// A guard that notifies `Holds` if the caller of a queued change stops waiting.
 struct Awaiting<'a>(&'a Holding, ShardId, Option<Sequence>);
 
 impl Drop for Awaiting<'_> {
@@ -205,7 +212,8 @@ impl Drop for Awaiting<'_> {
     }
 }
 
-/// Tells the core how a write has ended that went past the queue, also if its caller is dropped.
+/// A guard that reports the outcome of a write that bypassed the queue to `Holds`, even if the caller is
+/// dropped.
 struct Passing<'a> {
     holding: &'a Holding,
     pass: Option<Bypass>,
@@ -225,17 +233,19 @@ impl Shared {
         self.holding.get().map(|(holding, _)| &**holding)
     }
 
-    /// What a request shows to pass the exclusive holds of this client; 0 without any.
+    /// Returns the token that lets a request pass this client's own exclusive holds, or 0 if the client does
+    /// not use holds.
     pub(super) fn token_of_holds(&self) -> u64 {
         self.holding().map_or(0, |holding| holding.state.lock().holds.token())
     }
 
-    /// Whether changes may be answered before they are durable.
+    /// Returns whether changes may be acknowledged before they are durable.
     pub fn defers(&self) -> bool {
         self.holding().is_some_and(|holding| holding.state.lock().holds.defers())
     }
 
-    /// Waits until a file has left the queue. False: it was made late, so its shard does not know it by this id.
+    /// Waits until a file has left the queue. Returns false if the file was created late under another id, so
+    /// that its shard does not recognize this id.
     pub async fn keeps_its_id(&self, file: InodeId) -> Result<bool> {
         let Some(holding) = self.holding() else { return Ok(true) };
         let barrier = holding.with(|holds| holds.sync_shard(file.shard()));
@@ -243,7 +253,7 @@ impl Shared {
         Ok(!holding.state.lock().holds.is_renumbered(file))
     }
 
-    /// This client has made the directory.
+    /// Records that this client created the directory.
     pub fn note_own_directory(&self, directory: InodeId) {
         if let Some(holding) = self.holding() {
             holding.state.lock().holds.note_own_directory(directory);
@@ -260,7 +270,8 @@ impl Shared {
         let Some(holding) = self.holding() else { return self.read_shared(shard, op, deadline) };
         Box::pin(async move {
             let (barrier, asked) = match holding.with(|holds| holds.read(shard, &mut op, boot_time())) {
-                // An answer that is kept for an outage must be enough to read its file.
+                // A reply that is cached for use during an outage must include the spans needed to read the
+                // file.
                 Read::Answered(answer) if self.offline.get().is_some() && lacks_spans(&op, &answer) => {
                     holding.passed(holding.with(Holds::sync), deadline).await?;
                     return self.read_shared(shard, op, deadline).await;
@@ -278,7 +289,8 @@ impl Shared {
         })
     }
 
-    /// Queues a change in a held directory. `None`: it must be sent.
+    /// Queues a change in a held directory. Returns `None` if the change cannot be queued and must be sent
+    /// directly.
     pub async fn queue(
         &self,
         shard: ShardId,
@@ -309,7 +321,7 @@ impl Shared {
         }
     }
 
-    /// Queues a write, or sends it after what it depends on.
+    /// Queues a write, or sends it directly after the queued changes that it depends on.
     pub(super) fn send_write(
         self: &Arc<Self>,
         shard: ShardId,
@@ -360,7 +372,7 @@ impl Shared {
     }
 }
 
-/// `bulk`: the runtime for work on contents.
+/// Runs the jobs of `Holds` in a loop. `bulk` is the runtime for work on file contents.
 async fn run(holding: Arc<Holding>, shared: Weak<Shared>, bulk: Handle) {
     let mut running = FuturesUnordered::new();
     let mut timer = pin!(sleep(Duration::ZERO));
@@ -423,7 +435,8 @@ async fn perform(shared: Arc<Shared>, Job { id, work }: Job, bulk: Handle) -> (J
     (id, done)
 }
 
-/// Whether a walk has opened a file, and left its spans to the first read.
+/// Returns whether a walk opened a file without returning all its spans, leaving them for the first read to
+/// fetch.
 fn lacks_spans(op: &shard_request::Op, reply: &shard_reply::Result) -> bool {
     let (shard_request::Op::Walk(walk), shard_reply::Result::Walk(reply)) = (op, reply) else { return false };
     walk.want_spans && InodeId(reply.inode).is_file() && !reply.all_spans
@@ -433,7 +446,8 @@ fn refused(error: pb::Error) -> pb::WriteResult {
     pb::WriteResult { result: Some(write_result::Result::Error(error)), time: 0 }
 }
 
-/// An error as a shard would say it. `None`: the same may work later.
+/// Converts a client error to the equivalent shard error. Returns `None` if the error is temporary and a
+/// retry may succeed.
 fn as_refusal(error: &ClientError) -> Option<pb::Error> {
     let code = match error.refusal() {
         _ if error.is_unreachable() || matches!(error, ClientError::WriteFailed { .. }) => return None,

@@ -1,5 +1,5 @@
-//! Which hosts an operation asked for metadata, and how long each took. This is recorded only if a caller
-//! asks for it.
+//! Records which hosts an operation contacted for metadata, and how long each request took. Recording only
+//! happens if a caller asks for it.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -9,13 +9,13 @@ use eggs_proto::GroupId;
 
 use crate::connection::map::Map;
 
-/// Of more, the first.
+/// Maximum number of hops recorded for one operation. Later hops are dropped.
 const HOPS_MAX: usize = 10_000;
 
 /// One request to one host.
 #[derive(Debug, Clone)]
 pub struct Hop {
-    /// The group that was asked: a shard, the coordinator or the registry.
+    /// The group that the request was sent to: a shard, the coordinator or the registry.
     pub group: GroupId,
     pub address: Arc<str>,
     /// The name of the host, if the cluster map has it.
@@ -38,7 +38,7 @@ pub(crate) fn tell(map: &Map, group: GroupId, address: &Arc<str>, started: Insta
     });
 }
 
-/// Does `work`, and says what was asked for it.
+/// Runs `work`, and returns its result together with the requests that it sent.
 pub(crate) async fn heard<T>(work: impl Future<Output = T>) -> (T, Vec<Hop>) {
     HOPS.scope(RefCell::default(), async {
         let done = work.await;

@@ -1,4 +1,5 @@
-//! Tells the shards which files this client has open, so that nothing purges or collects them (GC-12).
+//! Reports this client's open files to the shards, so that the files are not purged or garbage collected
+//! (GC-12).
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -18,7 +19,7 @@ use super::shared::Shared;
 use crate::Client;
 use crate::internal::Internal;
 
-/// How long one try of a report may take.
+/// Timeout for one attempt to send a report.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a report may delay a writer that has recalled a shared hold.
 const EARLY_REPORT_TIMEOUT: Duration = Duration::from_millis(500);
@@ -27,15 +28,16 @@ const EARLY_REPORT_TIMEOUT: Duration = Duration::from_millis(500);
 pub(crate) struct Uses {
     holder: u64,
     shards: Mutex<BTreeMap<ShardId, Arc<OfShard>>>,
-    /// Guards may be made and dropped outside a runtime.
+    /// The runtime for reporting tasks, stored because guards may be created and dropped outside a runtime.
     runtime: Option<Handle>,
 }
 
-/// Each shard has its own reports and task, so one that is down delays no other.
+/// The open files on one shard. Each shard has its own reports and task, so that a shard that is down does
+/// not delay the other shards.
 #[derive(Debug, Default)]
 struct OfShard {
     state: Mutex<State>,
-    /// Held while reports are under way, so that a release does not overtake the report before it.
+    /// Held while reports are in flight, so that a release does not overtake an earlier report.
     sending: tokio::sync::Mutex<()>,
 }
 
@@ -43,7 +45,7 @@ struct OfShard {
 struct State {
     files: OpenFiles,
     has_task: bool,
-    /// A task waits to send releases, and will take further ones along.
+    /// Whether a task is already waiting to send releases. That task will also send any later releases.
     is_releasing: bool,
 }
 
@@ -69,7 +71,7 @@ impl Uses {
     }
 }
 
-/// The uses of these files count again when this is dropped.
+/// A guard that suspends this client's uses of some files. The uses count again when the guard is dropped.
 pub(crate) struct Withdrawn<'a> {
     uses: &'a Uses,
     files: Vec<InodeId>,
@@ -96,8 +98,9 @@ struct Guard {
 
 /// # Reading files
 impl Client {
-    /// Marks a version of a file as in use, as a [`FileReader`](crate::FileReader) does. The cluster learns of it after a second, so
-    /// brief uses cost no request. If this program is killed, the use ends within two minutes. It does not stop a purge by this same client.
+    /// Marks a version of a file as in use, as a [`FileReader`](crate::FileReader) does. The use is reported
+    /// to the cluster after a second, so brief uses cost no request. If this program is killed, the use
+    /// expires within two minutes. The use does not prevent a purge by this same client.
     pub fn use_file(&self, file: InodeId) -> InUse {
         self.begin_use(file, false)
     }
@@ -117,14 +120,15 @@ impl Client {
 }
 
 impl Internal<'_> {
-    /// As [`Client::use_file`], for a version that a program is changing. No move to another area leaves it behind.
+    /// Like [`Client::use_file`], for a version that a program is modifying. A move to another area never
+    /// leaves such a version behind.
     pub fn use_for_writing(self, file: InodeId) -> InUse {
         self.0.begin_use(file, true)
     }
 }
 
 impl InUse {
-    /// Tells the cluster at once. If that fails, it is repeated in the background.
+    /// Reports the use to the cluster immediately. A failed report is retried in the background.
     pub async fn report(&self) {
         let Guard { shared, file, .. } = &*self.0;
         let shard = shared.uses.of(*file);
@@ -149,7 +153,7 @@ impl Drop for Guard {
     }
 }
 
-/// Ends when no file of the shard is open.
+/// Sends periodic reports to a shard until none of its files is open.
 async fn report_while_open(shared: Weak<Shared>, shard: Arc<OfShard>) {
     loop {
         tokio::time::sleep(TICK).await;
@@ -164,7 +168,8 @@ async fn report_while_open(shared: Weak<Shared>, shard: Arc<OfShard>) {
 }
 
 impl Shared {
-    /// Releases files that this client wants to purge. A program may do that while it still has their readers.
+    /// Releases the files that this client wants to purge, because a program may purge files that it still
+    /// has readers for.
     pub async fn withdraw_uses(self: &Arc<Self>, files: Vec<InodeId>) -> Withdrawn<'_> {
         let withdrawn = Withdrawn { uses: &self.uses, files };
         let mut shards = BTreeMap::new();
@@ -177,12 +182,13 @@ impl Shared {
         withdrawn
     }
 
-    /// Reports the open files of a shard before their time. This goes past the queues of holds and past earlier reports, because those
-    /// may wait for a recall themselves. If it fails, the usual report still follows.
+    /// Reports a shard's open files ahead of schedule. The report bypasses the queues of holds and earlier
+    /// reports, because these may themselves be waiting for a recall. If it fails, the regular report still
+    /// follows.
     pub(super) async fn report_uses_early(self: &Arc<Self>, shard: ShardId) {
         let Some(of_shard) = self.uses.shards.lock().get(&shard).cloned() else { return };
         let files = of_shard.state.lock().files.unreported();
-        // No release can overtake the report while these last.
+        // Keep the files in use, so that no release can overtake the report.
         let client = Client::new(self.clone());
         let _uses: Vec<InUse> = files.iter().map(|&file| client.use_file(file)).collect();
         let op = |file: &InodeId| {
@@ -199,7 +205,8 @@ impl Shared {
         }
     }
 
-    /// Sends the reports that are due. The next tick repeats those that fail, except for releases: a use expires.
+    /// Sends the reports that are due. Failed reports are retried on the next tick, except for releases,
+    /// because uses expire anyway.
     fn report_uses<'a>(self: &'a Arc<Self>, shard: &'a OfShard) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             let _sending = shard.sending.lock().await;
@@ -219,13 +226,14 @@ impl Shared {
         })
     }
 
-    /// Returns false if another try may do better.
+    /// Sends one batch of reports. Returns false if the batch should be retried.
     async fn try_send_uses(self: &Arc<Self>, reports: &[(InodeId, Report)]) -> bool {
         let Some((first, _)) = reports.first() else { return true };
-        // Each file has its own operation, because a revoked grant refuses a whole one.
+        // Use one operation per file, because a revoked grant makes the shard reject a whole operation.
         let op = |&(file, report): &(InodeId, Report)| Op::HoldFiles(self.uses.report(file, report));
         let ops = reports.iter().map(op).collect();
-        // A shard refuses them until it has the cluster's level.
+        // A shard rejects these reports until it has reached the cluster's level, so retry all errors except
+        // permission errors.
         let is_settled = |result: &pb::WriteResult| match &result.result {
             Some(pb::write_result::Result::Error(error)) => error.code == ShardError::Unauthorized.code(),
             _ => true,

@@ -1,4 +1,4 @@
-//! A lease that renews itself, the fence of publications under it, and reads that wait for a change.
+//! Self-renewing leases, fences for publishing files under a lease, and long polls that wait for a change.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,12 +21,14 @@ use crate::connection::call::UPGRADE_TIMEOUT;
 use crate::connection::shared::Shared;
 use crate::error::{ClientError, Refusal, Result};
 
-/// The pause after a request that has failed, or that a leader had no room to keep.
+/// The pause after a request that failed, or that the leader had no capacity to keep waiting.
 pub(crate) const PAUSE: Duration = Duration::from_millis(250);
-/// The timers of the runtime stand still while the host sleeps, so the clock is read at least this often.
+/// Maximum interval between reads of the clock. The runtime's timers stop while the host is suspended, so
+/// they cannot be relied on alone.
 const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A lease on one shard. It is renewed until the shard says that it has ended, also through outages. Dropping it gives it back.
+/// A lease on one shard. The lease is renewed, even across outages, until the shard reports that it has
+/// ended. Dropping the value releases the lease.
 #[derive(Debug)]
 pub struct Lease {
     shared: Arc<Shared>,
@@ -34,21 +36,22 @@ pub struct Lease {
     id: u64,
     fence: Fence,
     sequence: AtomicU64,
-    /// Leases are dropped on any thread.
+    /// The runtime that releases the lease, stored because a lease may be dropped on any thread.
     runtime: Handle,
     _renewing: AbortOnDropHandle<()>,
 }
 
-/// Ties a publication to a lock ([`NewEntry::fence`](crate::NewEntry::fence)). The file gets its name before the lock has another holder, or
-/// never, however long this process is stopped or cut off.
+/// Ties the publication of a file to a lock ([`NewEntry::fence`](crate::NewEntry::fence)). The file either
+/// gets its name before the lock passes to another holder, or never does, no matter how long this process is
+/// stopped or disconnected.
 #[derive(Debug, Clone)]
 pub struct Fence(watch::Sender<Standing>);
 
 #[derive(Debug, Clone)]
 struct Standing {
-    /// `None`: the lease has ended, or is being given back.
+    /// The lease's current validity period. `None` if the lease has ended or is being released.
     tenure: Option<Tenure>,
-    /// The `not_after` of each publication that is not answered, and may still happen.
+    /// The `not_after` of each publication that has had no reply and may still take effect.
     unanswered: Vec<Time>,
 }
 
@@ -75,7 +78,7 @@ impl Client {
         self.shared.map_at_hand().has_level_placeholders
     }
 
-    /// Waits for that level, which a new cluster has within seconds.
+    /// Waits for the level that supports leases, which a new cluster reaches within seconds.
     pub(crate) async fn need_leases(&self, what: &str) -> Result<()> {
         let deadline = Deadline::new(UPGRADE_TIMEOUT.min(self.shared.options.timeout));
         while !self.has_leases().await {
@@ -111,7 +114,7 @@ impl Client {
 }
 
 impl Lease {
-    /// Sends an operation that makes a lease.
+    /// Sends an operation that creates a lease, and starts renewing the lease.
     pub(crate) async fn take(
         shared: &Arc<Shared>,
         shard: ShardId,
@@ -155,7 +158,7 @@ impl Lease {
         self.fence.tenure().is_none()
     }
 
-    /// Waits for a renewal if the lease is not trusted. Returns false if it has ended instead.
+    /// Waits for a renewal if the lease is not currently trusted. Returns false if the lease ends instead.
     pub async fn trusted(&self) -> bool {
         self.fence.when(|tenure| tenure.is_trusted(boot_time())).await.is_some()
     }
@@ -164,7 +167,8 @@ impl Lease {
         self.fence.when(|_| false).await;
     }
 
-    /// Changes a lock. After an error, or if this is dropped, the change may still happen, but not after a later one.
+    /// Changes a lock. After an error, or if the future is dropped, the change may still take effect, but
+    /// never after a later change.
     pub fn set_lock(
         &self,
         action: pb::LockAction,
@@ -177,7 +181,7 @@ impl Lease {
                 let op = pb::SetLock { lease: self.id, sequence, action: action.into(), lock: Some(lock) };
                 match self.shared.write_once(self.shard, Op::SetLock(op)).await?.result {
                     Some(Written::Lock(reply)) => return Ok(reply),
-                    // A request of another task has overtaken this one.
+                    // Another task's request has overtaken this request, so retry with a new sequence number.
                     Some(Written::Error(error))
                         if error.code == ShardError::StaleSession.code() && !deadline.left().is_zero() => {}
                     Some(Written::Error(error)) => return Err(self.fence.refused(&error)),
@@ -187,7 +191,8 @@ impl Lease {
         })
     }
 
-    /// Waits for news after the version `seen`, which is 0 at first. After some seconds it returns without any.
+    /// Waits for changes after the version `seen`, which should be 0 in the first call. Returns after some
+    /// seconds even if nothing has changed.
     pub fn news(&self, seen: u64) -> BoxFuture<'_, Result<pb::AwaitChangeReply>> {
         Box::pin(async move {
             let op = pb::AwaitChange { lease: self.id, seen, ..Default::default() };
@@ -195,7 +200,8 @@ impl Lease {
         })
     }
 
-    /// Gives the lease back. While a publication under it may still happen, it is left to expire instead.
+    /// Releases the lease. If a publication under the lease may still take effect, the lease is left to
+    /// expire instead.
     pub fn end(&self) -> BoxFuture<'static, Result<()>> {
         let shared = self.shared.clone();
         let shard = self.shard;
@@ -219,7 +225,7 @@ impl Lease {
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        // If this fails, the lease expires.
+        // If the release fails, the lease expires.
         self.shared.tasks.spawn_on(self.end(), &self.runtime);
     }
 }
@@ -231,7 +237,8 @@ async fn renew(shared: Arc<Shared>, shard: ShardId, lease: u64, fence: Fence) {
             Ok(pb::WriteResult { result: Some(Written::Lease(reply)), time }) => {
                 fence.0.send_modify(|standing| {
                     standing.tenure.iter_mut().for_each(|tenure| tenure.renewed(sent, Time(reply.ends_at)));
-                    // Every later grant of this shard is after these.
+                    // Forget the publications whose deadlines have passed, because the shard makes every
+                    // later grant after those deadlines.
                     standing.unanswered.retain(|not_after| not_after.0 >= time);
                 });
                 continue;
@@ -246,7 +253,8 @@ async fn renew(shared: Arc<Shared>, shard: ShardId, lease: u64, fence: Fence) {
 }
 
 impl Fence {
-    /// Whether a publication is not answered and may still happen. Until then its lock must not be given back.
+    /// Returns whether a publication has had no reply and may still take effect. The lock must not be
+    /// released while that is the case.
     #[doc(hidden)]
     pub fn is_in_doubt(&self) -> bool {
         !self.0.borrow().unanswered.is_empty()
@@ -256,7 +264,7 @@ impl Fence {
         self.0.borrow().tenure
     }
 
-    /// Lets no further publication begin. Returns whether it was open.
+    /// Closes the fence, so that no further publication can start. Returns whether the fence was open.
     fn close(&self) -> bool {
         self.0.send_if_modified(|standing| standing.tenure.take().is_some())
     }
@@ -268,13 +276,13 @@ impl Fence {
         ClientError::from_shard(error, "lock")
     }
 
-    /// Waits for renewals until `is_met`. `None`: the lease has ended.
+    /// Waits for renewals until `is_met` returns true. Returns `None` if the lease has ended.
     pub(crate) async fn when(&self, is_met: impl Fn(&Tenure) -> bool) -> Option<Tenure> {
         let mut changes = self.0.subscribe();
         changes.wait_for(|standing| standing.tenure.as_ref().is_none_or(&is_met)).await.ok()?.tenure
     }
 
-    /// Waits for an instant that renewals put off. Returns false if the lease has ended.
+    /// Waits for an instant that each renewal postpones. Returns false if the lease has ended.
     pub(crate) async fn reaches(&self, instant: fn(&Tenure) -> Duration) -> bool {
         while let Some(tenure) = self.tenure() {
             let Some(left) = instant(&tenure).checked_sub(boot_time()) else { return true };
@@ -283,7 +291,8 @@ impl Fence {
         false
     }
 
-    /// Sends a publication once, with the end of the lease as it is known now. Returns that end, too.
+    /// Sends a publication once, with the currently known end of the lease as its deadline. Returns the
+    /// result and that deadline.
     async fn send(
         &self,
         shared: &Arc<Shared>,
@@ -320,8 +329,8 @@ impl Shared {
         results.pop().ok_or_else(|| ClientError::other_reply("write"))
     }
 
-    /// As [`Shared::write_one`], for a publication. One that came too late is sent again after a renewal, since a lease outlives its
-    /// `ends_at` in an outage.
+    /// Like [`ClientShared::write_one`], for a publication that may have a fence. A publication that arrived
+    /// too late is resent after a renewal, because a lease outlives its `ends_at` during an outage.
     pub fn write_fenced<'a>(
         self: &'a Arc<Self>,
         at: InodeId,
@@ -352,7 +361,8 @@ impl Shared {
         })
     }
 
-    /// Waits until the subject has changed, or for some time. Where there is no room to wait, this polls.
+    /// Waits until the subject of `op` changes, or until a timeout. Falls back to polling if there is no
+    /// capacity for another waiting request.
     pub async fn await_change(
         self: &Arc<Self>,
         shard: ShardId,

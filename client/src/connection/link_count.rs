@@ -1,5 +1,6 @@
-//! Tells the shard of a hard link that its name on another shard has come or gone. Only the number of names depends on this, so a
-//! failure is no error. The collector repeats it for dead names.
+//! Notifies a hard link's shard that the link's name on another shard was added or removed. Only the link
+//! count depends on this, so a failure is not returned as an error. The collector repeats the notification
+//! for dead names.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +13,8 @@ use futures_util::future::join_all;
 use crate::connection::ask::Deadline;
 use crate::connection::shared::Shared;
 
-/// Long enough for an election. The change of the name has succeeded, and its caller waits.
+/// Timeout for a notification, long enough for an election. The name has already been changed, and the caller
+/// is waiting.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) fn mark(link: u64, named: bool, at: u64) -> pb::MarkLink {
@@ -24,7 +26,7 @@ pub(super) fn replaces(op: &write_op::Op) -> bool {
     !matches!(op, write_op::Op::Exchange(_) | write_op::Op::LocalExchange(_))
 }
 
-/// What a write has done to names.
+/// Returns the marks for the links that a write has named or unnamed.
 pub(super) fn of(replaces: &[bool], results: &[pb::WriteResult]) -> Vec<pb::MarkLink> {
     let marks = replaces.iter().zip(results).flat_map(|(replaces, result)| {
         let (named, replaced) = match &result.result {
@@ -38,7 +40,8 @@ pub(super) fn of(replaces: &[bool], results: &[pb::WriteResult]) -> Vec<pb::Mark
 }
 
 impl Shared {
-    /// Sends those marks that are about links. The shard with the names has marked its own.
+    /// Sends the marks that concern links to the links' shards. Skips `names_shard`, the shard with the
+    /// names, which has already marked its own links.
     pub async fn mark_links(self: &Arc<Self>, of_names: ShardId, mut marks: Vec<pb::MarkLink>) {
         let shard = |mark: &pb::MarkLink| InodeId(mark.link).shard();
         marks.retain(|mark| InodeId(mark.link).is_link() && shard(mark) != of_names);

@@ -1,7 +1,7 @@
-//! Logins, with which people and programs use a closed cluster.
+//! Logins, which give users and programs access to a closed cluster.
 //!
-//! [`Client::add_user`](crate::Client::add_user) makes one. People paste it as one word, and a file that only they can read holds the
-//! same word.
+//! [`Client::add_user`](crate::Client::add_user) creates a login. Users paste it as a single token, and the
+//! same token is stored in a file that only they can read.
 
 use std::fmt;
 use std::fs::{self, DirBuilder, File, OpenOptions};
@@ -15,36 +15,40 @@ use parking_lot::Mutex;
 use crate::connection::token;
 use crate::error::{ClientError, Result};
 
-/// The variable that names the file of a login, for programs.
+/// The environment variable that names a program's login file.
 const FILE_VARIABLE: &str = "EGGS_LOGIN_FILE";
-/// The file of a person, below `$XDG_CONFIG_HOME` or `~/.config`.
+/// A user's default login file, relative to `$XDG_CONFIG_HOME` or `~/.config`.
 const USUAL_FILE: &str = "eggsfs/login";
-/// More than any login has.
+/// Maximum number of bytes read from a login file, which is more than any login needs.
 const FILE_BYTES_MAX: u64 = 64 << 10;
-/// A cluster has at most five replicas of the registry, and others while they are replaced.
+/// Maximum number of addresses in a login. A cluster has at most five registry replicas, plus extra replicas
+/// during a replacement.
 const ADDRESSES_MAX: usize = 9;
 const FILE_MODE: u32 = 0o600;
 
-/// Held while a file gets more addresses, since several clients of a process may have the same one.
+/// Held while addresses are added to a login file, because several clients in a process may use the same
+/// file.
 static ADDING: Mutex<()> = Mutex::new(());
 
-/// A user of one cluster, and how to find and recognise that cluster. The user's secret does not appear in debug output.
+/// A user's credentials for one cluster, with the information needed to find and recognise that cluster. The
+/// user's secret does not appear in debug output.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Login {
-    /// Of the registry, `host:port`.
+    /// The registry's addresses, as `host:port`.
     pub addresses: Vec<String>,
     /// SHA-256 of the public key that the certificates of the cluster's hosts are signed with.
     pub authority: [u8; 32],
-    /// Of the user.
+    /// The user's name.
     pub name: String,
     pub(crate) secret: [u8; 32],
 }
 
 impl Login {
-    /// Reads a login as [`Login::to_line`] writes it. Blanks, line breaks and quotes around it and in it do not matter.
+    /// Parses the output of [`Login::to_line`]. Spaces, line breaks and quotes around or inside the login are
+    /// ignored.
     ///
     /// # Errors
-    /// If it is something else, or was cut off or mistyped.
+    /// Fails if the text is not a login, or was truncated or mistyped.
     pub fn parse(text: &str) -> Result<Login> {
         let login: pb::Login = token::read(text)?;
         Ok(Login {
@@ -55,7 +59,8 @@ impl Login {
         })
     }
 
-    /// The login as one word, without a line break. The cluster treats every program that has it as this user.
+    /// Encodes the login as a single token, without a line break. The cluster treats any program that has the
+    /// token as this user.
     pub fn to_line(&self) -> String {
         token::write(&pb::Login {
             addresses: self.addresses.clone(),
@@ -65,26 +70,26 @@ impl Login {
         })
     }
 
-    /// The file with the login of this process: the one that `EGGS_LOGIN_FILE` names, or else `eggsfs/login` in `$XDG_CONFIG_HOME` or
-    /// `~/.config`. `None`: there is no home directory.
+    /// Returns the path of this process's login file: the file named by `EGGS_LOGIN_FILE`, or else
+    /// `eggsfs/login` in `$XDG_CONFIG_HOME` or `~/.config`. Returns `None` if there is no home directory.
     pub fn file() -> Option<PathBuf> {
         named_file().or_else(usual_file)
     }
 
-    /// The login of this process, if it has one.
+    /// Loads the login of this process, if it has one.
     ///
     /// # Errors
-    /// If the file is damaged, or can be read by other users.
+    /// Fails if the file is damaged, or can be read by other users.
     pub fn find() -> Result<Option<Login>> {
         find(named_file().as_deref(), usual_file().as_deref())
     }
 
-    /// The login that [`ClientBuilder::connect`](crate::ClientBuilder::connect) uses at these addresses. A file that the environment names is
-    /// used for every cluster that the program connects to. The file in the home directory is used at first only for the addresses
-    /// of its login.
+    /// Returns the login that [`ClientBuilder::connect`](crate::ClientBuilder::connect) uses for these
+    /// addresses. A file named by the environment is used for every cluster that the program connects to. The
+    /// file in the home directory is initially used only for the addresses in its login.
     ///
     /// # Errors
-    /// Those of [`Login::find`].
+    /// See [`Login::find`].
     pub fn find_for(addresses: &[String]) -> Result<Option<Login>> {
         let named = named_file();
         let found = find(named.as_deref(), usual_file().as_deref())?;
@@ -126,12 +131,13 @@ impl Login {
         self.write(path, FILE_MODE).map_err(on_file)
     }
 
-    /// Adds addresses of the registry to the file that this login was read from. The file stays as it is if it has them, has another
-    /// login by now, or belongs to another user, who could not read a new one.
+    /// Adds registry addresses to the file that this login was read from. Leaves the file unchanged if it
+    /// already has the addresses, now contains a different login, or belongs to another user, who could not
+    /// read the replacement file.
     pub(crate) fn add_addresses(&self, path: &Path, seen: &[String]) -> Result<()> {
         let _one = ADDING.lock();
         let on_file = |error| ClientError::local(format_args!("login file {}", path.display()), error);
-        // A link stays a link.
+        // Resolve symlinks, so that a symlink is not replaced by a regular file.
         let real = path.canonicalize().map_err(on_file)?;
         let metadata = real.metadata().map_err(on_file)?;
         if !metadata.is_file() || metadata.uid() != rustix::process::geteuid().as_raw() {
@@ -146,13 +152,13 @@ impl Login {
         }
         login.addresses.extend(new);
         if login.addresses.len() > ADDRESSES_MAX {
-            // Those of hosts that were replaced.
+            // Drop the addresses of hosts that were replaced.
             login.addresses.retain(|address| seen.contains(address));
         }
         login.write(&real, metadata.mode() & 0o777).map_err(on_file)
     }
 
-    /// Writes the file under another name first, so that no program reads half a login.
+    /// Writes the login to a temporary file and renames it, so that no program reads a partial login.
     fn write(&self, path: &Path, mode: u32) -> io::Result<()> {
         if let Some(folder) = path.parent().filter(|folder| !folder.as_os_str().is_empty()) {
             DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
@@ -199,7 +205,7 @@ fn usual_file() -> Option<PathBuf> {
 fn find(named: Option<&Path>, usual: Option<&Path>) -> Result<Option<Login>> {
     let Some(usual) = usual.filter(|_| named.is_none()) else { return named.map(Login::load).transpose() };
     match Login::load(usual) {
-        // The home directory may be that of another user, as after `setpriv`.
+        // The home directory may belong to another user, for example after `setpriv`.
         Err(ClientError::Local { error, .. })
             if matches!(
                 error.kind(),
@@ -240,7 +246,7 @@ mod tests {
         }
     }
 
-    /// Logins that were given out must go on working.
+    /// Logins that were already issued must keep working.
     #[test]
     fn golden_login() {
         let line = login().to_line();

@@ -1,5 +1,5 @@
-//! The cluster map, ready to be used: where the disks are, and the names of the hosts. Where the groups are is in
-//! [`Leaders`](eggs_wire_core::leaders::Leaders).
+//! The cluster map in a form for fast lookups: the locations of the disks, and the names of the hosts. The
+//! locations of the groups are in [`Leaders`](eggs_wire_core::leaders::Leaders).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,35 +15,37 @@ use eggs_proto::{BlockServiceId, flags, pb};
 
 use crate::connection::peer::Peer;
 
-/// A host has ample room while one of this many of its bytes is free.
+/// A host has ample free space while at least `1 / AMPLE_SHARE` of its capacity is free.
 const AMPLE_SHARE: i128 = 8;
 
 #[derive(Debug, Clone)]
 pub(crate) struct Map {
-    /// Hosts by address, for people.
+    /// Host names by address, for use in messages.
     hosts: BTreeMap<Arc<str>, String>,
-    /// With their flags and storage classes.
+    /// The connection, flags and storage class of each block service, by id.
     services: BTreeMap<u64, (Peer, u32, u32)>,
-    /// Host and path of the disks that are lost or down, for people.
+    /// The host and path of each disk that is lost or down, for use in messages.
     away: BTreeMap<u64, String>,
     /// The addresses of all hosts that serve each bucket.
     bucket_hosts: BTreeMap<u64, Vec<String>>,
     pub calendar: pb::Calendar,
-    /// Whether the cluster has switched to [`LEVEL_PAST`]: all shards and the coordinator do what is new there.
+    /// Whether the cluster has switched to [`LEVEL_PAST`], so that all shards and the coordinator support
+    /// that level's features.
     pub has_level_past: bool,
-    /// The same for [`LEVEL_PLACEHOLDERS`].
+    /// Whether the cluster has switched to [`LEVEL_PLACEHOLDERS`].
     pub has_level_placeholders: bool,
-    /// The same for [`LEVEL_NEEDS`].
+    /// Whether the cluster has switched to [`LEVEL_NEEDS`].
     pub has_level_needs: bool,
-    /// The same for [`LEVEL_DRIVES`].
+    /// Whether the cluster has switched to [`LEVEL_DRIVES`].
     pub has_level_drives: bool,
-    /// Whether the cluster has switched to this program's level. Single shards may still be below it for a while.
+    /// Whether the cluster has switched to this program's level. Single shards may still be below it for a
+    /// while.
     pub is_upgraded: bool,
-    /// Only a closed cluster has areas.
+    /// Whether the cluster is closed. Only a closed cluster has areas.
     pub is_closed: bool,
-    /// Whether a bucket takes blocks.
+    /// Whether any bucket accepts new blocks.
     pub has_bucket: bool,
-    /// Whether disks have the storage class of buckets.
+    /// Whether any disk has the cloud storage class, which normally belongs to buckets.
     pub has_cloud_on_disks: bool,
     pub layouts: Option<pb::Layouts>,
     pub writable: Writable,
@@ -52,7 +54,8 @@ pub(crate) struct Map {
 }
 
 impl Map {
-    /// `peer` returns the connection to an address. Invalid addresses count as absent.
+    /// Builds the map from a registry reply. `peer` returns the connection to an address. Invalid addresses
+    /// count as absent.
     pub fn new(reply: &pb::ClusterMapReply, peer: impl Fn(&str) -> Option<Peer>) -> Map {
         let mut hosts = BTreeMap::<Arc<str>, String>::new();
         for store in reply.stores.iter().filter(|store| !store.address.is_empty()) {
@@ -111,12 +114,13 @@ impl Map {
         }
     }
 
-    /// The machine at an address, for messages.
+    /// Returns the name of the host at an address, for use in messages.
     pub fn host(&self, address: &str) -> Option<&str> {
         self.hosts.get(address).map(String::as_str)
     }
 
-    /// Adds host and path to the ids of these disks in a message, for those that are lost or down.
+    /// Adds the host and path to each id in `message` that refers to one of `disks`, if that disk is lost or
+    /// down.
     pub fn name_disks(&self, mut message: String, disks: impl IntoIterator<Item = BlockServiceId>) -> String {
         for (disk, place) in disks.into_iter().filter_map(|disk| Some((disk, self.away.get(&disk.0)?))) {
             message = message.replace(&format!(" on {disk}:"), &format!(" on disk {place} ({disk}):"));
@@ -128,7 +132,7 @@ impl Map {
         self.services.get(&service.0).map(|(peer, ..)| peer)
     }
 
-    /// The addresses of the hosts that serve it. Only a bucket has several.
+    /// Returns the addresses of the hosts that serve a block service. Only a bucket has more than one host.
     pub fn hosts_of(&self, service: BlockServiceId) -> Vec<&str> {
         match self.bucket_hosts.get(&service.0) {
             Some(hosts) => hosts.iter().map(String::as_str).collect(),
@@ -136,7 +140,7 @@ impl Map {
         }
     }
 
-    /// Whether the registry thinks that the service is worth asking for blocks.
+    /// Returns whether the registry considers the block service readable.
     pub fn readable(&self, service: BlockServiceId) -> bool {
         self.services.get(&service.0).is_some_and(|&(_, bits, _)| flags::readable(bits))
     }
@@ -154,7 +158,7 @@ impl Map {
         self.services.get(&service.0).is_some_and(|&(_, bits, _)| flags::is_bucket(bits))
     }
 
-    /// Whether it would place those of this storage class there.
+    /// Returns whether the registry would place new blocks of this storage class on the block service.
     pub fn takes(&self, service: BlockServiceId, storage_class: u8) -> bool {
         let takes =
             |&(_, bits, class): &(Peer, u32, u32)| flags::writable(bits) && class == u32::from(storage_class);
@@ -184,7 +188,8 @@ fn has_ample_room<'a>(disks: impl Iterator<Item = &'a pb::BlockServiceInfo>) -> 
     surpluses.values().all(|&surplus| surplus >= 0)
 }
 
-/// Clients spread over the hosts that serve a bucket.
+/// Picks an address for a block service. The choice is random, so that clients spread over the hosts that
+/// serve a bucket.
 fn address_of(info: &pb::BlockServiceInfo) -> &str {
     let chosen =
         if info.also_at.is_empty() { 0 } else { eggs_wire::entropy() as usize % (info.also_at.len() + 1) };

@@ -1,5 +1,5 @@
-//! The connection to the cluster: channels, the map, logins, and how a request finds the host that answers it. It knows nothing of
-//! paths and files, and imports none of the other folders.
+//! The connection to the cluster: channels, the cluster map, logins, and the routing of requests to hosts.
+//! This module does not deal with paths or files, and imports none of the crate's other module directories.
 
 pub(crate) mod admission;
 pub(crate) mod ask;

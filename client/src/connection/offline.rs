@@ -1,4 +1,5 @@
-//! The shell of [`Answers`]: a shard that does not answer is stood in for by what it has said before.
+//! The I/O driver for [`Answers`]. When a shard does not respond, reads are served from its cached earlier
+//! replies.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
@@ -16,17 +17,19 @@ use crate::Client;
 use crate::connection::shared::Shared;
 use crate::error::Result;
 
-/// Longer than an election, so that one lost host makes no answer stale.
+/// Time without a reply after which a shard counts as offline. Longer than an election, so that the loss of
+/// one host does not cause stale replies.
 const AWAY_AFTER: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Default)]
 pub(crate) struct Offline {
     answers: Mutex<Answers>,
-    /// Each has a task that repeats one read until the shard is back.
+    /// The shards that are offline. Each has a task that retries one read until the shard is back.
     away: Mutex<BTreeSet<ShardId>>,
 }
 
-/// Forgets what a change concerns when it has ended, in whatever way: these names, or anything.
+/// A guard that invalidates cached replies when a change ends, whatever its outcome. It invalidates the
+/// listed names, or everything if there is no list.
 pub(crate) struct Changing<'a>(&'a Offline, Option<Vec<(InodeId, Bytes)>>);
 
 impl Drop for Changing<'_> {
@@ -39,11 +42,12 @@ impl Drop for Changing<'_> {
     }
 }
 
-/// # Without the cluster
+/// # Offline operation
 impl Client {
-    /// From now on, this client remembers some 64 MiB of listings, attributes and look-ups, which it makes name by name. If a shard has not answered for
-    /// 3 s, it gives those answers again until the shard is back, although they may be out of date. With a [`Cache`](crate::Cache), files
-    /// that were read lately stay readable.
+    /// Enables offline reads. The client then resolves paths one name at a time, and caches about 64 MiB of
+    /// listings, attributes and lookups. If a shard has not replied for 3 s, the client serves the cached
+    /// replies until the shard is back, although they may be out of date. With a [`Cache`](crate::Cache),
+    /// recently read files stay readable.
     pub fn answer_offline(&self) {
         self.shared.offline.get_or_init(Offline::default);
         if let Some(partition) = self.shared.partition.get() {

@@ -1,4 +1,4 @@
-//! What a client remembers of its passes. `admission` asks for them.
+//! The state of a client's passes (access tokens). The `admission` module requests them.
 
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
@@ -13,29 +13,29 @@ use crate::connection::renewal::Renewal;
 use crate::connection::shared::Shared;
 use crate::connection::visitors::PassIssuer;
 
-/// A client that is refused again and again asks for a new pass this often, after a first burst.
+/// Minimum interval between pass requests of a client that is denied repeatedly, after an initial burst.
 const DENIED_EVERY: Duration = Duration::from_millis(500);
 const DENIED_BURST: u32 = 8;
 
-/// By what a client gets its passes.
+/// The source of a client's passes.
 #[derive(Debug)]
 pub(crate) enum Source {
     Login(Login),
-    /// An access key, which the client of a gateway asks for.
+    /// An access key, which the gateway's client fetches.
     Key {
         gateway: Arc<Shared>,
         id: String,
         user: String,
     },
-    /// The dashboard.
+    /// An issuer that signs passes itself, used by the dashboard.
     Issuer(Box<dyn PassIssuer>),
 }
 
-/// The results of asking for passes.
+/// A client's source of passes, and the results of its pass requests.
 #[derive(Debug)]
 pub(crate) struct Passes {
     pub source: Source,
-    /// The file that the login was read from. Unset if a program has given it.
+    /// The file that the login was read from. Unset if a program supplied the login directly.
     pub file: OnceLock<PathBuf>,
     /// Addresses of the registry that are in the file, or that this client has tried to add.
     pub kept: Mutex<Vec<String>>,
@@ -47,19 +47,20 @@ pub(crate) struct Passes {
 
 #[derive(Debug, Default)]
 pub(crate) struct Asked {
-    /// When the registry was asked last.
+    /// When a pass was last requested from the registry.
     pub at: Option<Instant>,
-    /// How many passes have come.
+    /// Number of passes received so far.
     pub passes: u64,
-    /// The role and the grants of the last pass. `None`: the registry does not accept the login.
+    /// The role and the grants in the latest pass. `None` if the registry does not accept the login.
     pub rights: Option<(pb::UserRole, Vec<pb::Grant>)>,
-    /// The ways of the last pass. Others count as other rights.
+    /// The ways (ancestor directories of areas) in the latest pass. A change to them counts as a change of
+    /// rights.
     pub ways: Vec<u64>,
     /// The uid and gid of the last pass.
     pub owner: Option<pb::Owner>,
-    /// The count of the first pass with these rights.
+    /// The value of `passes` when the current rights were first received.
     pub rights_since: u64,
-    /// When the whole of `DENIED_BURST` is free again.
+    /// When the rate limiter will again allow a full `DENIED_BURST`.
     rested_at: Option<Instant>,
 }
 
@@ -109,7 +110,8 @@ impl Asked {
         }
     }
 
-    /// Whether a request that was denied is a reason to ask for a pass now.
+    /// Returns whether the rate limit allows a pass request after a denied request, and counts the request if
+    /// so.
     pub fn may_ask_after_denial(&mut self, now: Instant) -> bool {
         let rested_at = self.rested_at.map_or(now, |at| at.max(now)) + DENIED_EVERY;
         let may = rested_at <= now + DENIED_EVERY * DENIED_BURST;

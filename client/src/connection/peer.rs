@@ -16,8 +16,8 @@ use crate::connection::shared::Shared;
 use crate::error::{ClientError, Result};
 use crate::internal::Internal;
 
-/// Connections for metadata. What daemons send before it is read is bounded by what was asked for, and nothing else waits
-/// behind it.
+/// Settings for metadata connections. The windows can be large, because daemons only send what was requested,
+/// and nothing else waits behind that data.
 const CALLS: Purpose = Purpose {
     stream_window: 16 << 20,
     connection_window: 64 << 20,
@@ -29,26 +29,29 @@ const CALLS: Purpose = Purpose {
 pub(crate) const OVERDUE_AFTER: Duration = CALLS.ping[0].saturating_add(CALLS.ping[1]);
 /// Connections for overdue requests. They stay open while the host's kernel acknowledges packets.
 const SLOW_CALLS: Purpose = Purpose { ping: [Duration::from_secs(1); 2], pings_idle: false, ..CALLS };
-/// The settings of [`CALLS`] for janitors. Every host has one, which talks to many others.
+/// The variant of [`CALLS`] for janitors. It pings less often, because every host has a janitor that talks to
+/// many other hosts.
 const UPKEEP_CALLS: Purpose = Purpose { ping: [Duration::from_secs(5), Duration::from_secs(2)], ..CALLS };
-/// Connections that move blocks. On a full link a ping waits behind them for many seconds, so the kernel watches whether bytes arrive.
+/// Settings for connections that transfer blocks. On a saturated link, a ping waits behind the blocks for
+/// many seconds, so the kernel detects failures instead, by watching whether bytes arrive.
 pub(crate) const BLOCKS: Purpose =
     Purpose { ping: [Duration::from_secs(30), Duration::from_secs(60)], pings_idle: false, ..CALLS };
-/// Connections for large writes of metadata. Few clients make any, and only for a while.
+/// Settings for connections that carry large metadata writes. Few clients send such writes, and only for a
+/// while.
 const LARGE_WRITES: Purpose = Purpose { ping: [Duration::from_secs(1), Duration::from_secs(3)], ..BLOCKS };
 
-/// One daemon: a connection for metadata, and others for blocks and large writes, so that the first never waits behind them. Each
-/// opens with its first request.
+/// The connections to one daemon. Metadata has its own connection, so that it never waits behind blocks or
+/// large writes. Each connection opens on its first request.
 #[derive(Debug, Clone)]
 pub(crate) struct Peer {
     pub address: Arc<str>,
-    /// Where the connections go. It differs from `address` if the port is forwarded.
+    /// The address that is actually dialed. It differs from `address` if the port is forwarded.
     pub dialed: Arc<str>,
     pub meta: Channel,
     pub bulk: Channel,
-    /// `bulk` and more like it, for the contents of blocks.
+    /// A pool of `bulk` and additional connections of the same kind, for block contents.
     pub transfers: Pool<Channel>,
-    /// Unlike `bulk`, it is always encrypted like `meta`.
+    /// The connection for large metadata writes. Unlike `bulk`, it is always encrypted like `meta`.
     pub large_writes: Channel,
     /// Replaces `meta` for requests that are overdue.
     pub slow_meta: Channel,
@@ -64,18 +67,19 @@ pub(crate) struct Peer {
 }
 
 impl Peer {
-    /// The same daemon, with its metadata sent over the connection for large writes.
+    /// Returns a handle to this daemon that sends metadata requests over the connection for large writes.
     pub fn for_large_writes(self) -> Peer {
         Peer { meta: self.large_writes.clone(), ..self }
     }
 
-    /// Returns a handle to this daemon that sends metadata requests over a connection that tolerates a slow host.
+    /// Returns a handle to this daemon that sends metadata requests over a connection that tolerates a slow
+    /// host.
     pub fn for_overdue_request(self) -> Peer {
         Peer { meta: self.slow_meta.clone(), shard_calls: self.slow_shard_calls.clone(), ..self }
     }
 }
 
-/// Where the tasks of the connections run.
+/// The runtimes on which the connections' tasks run.
 #[derive(Debug)]
 pub(crate) struct Runtimes {
     pub calls: Vec<Handle>,
@@ -84,7 +88,7 @@ pub(crate) struct Runtimes {
 }
 
 impl Runtimes {
-    /// One after the other.
+    /// Picks a runtime for a metadata connection, in round-robin order.
     pub fn for_calls(&self) -> &Handle {
         let number = self.turn.fetch_add(1, Ordering::Relaxed).checked_rem(self.calls.len());
         number.map_or(&self.bulk, |number| &self.calls[number])
@@ -92,7 +96,8 @@ impl Runtimes {
 }
 
 impl Internal<'_> {
-    /// Divides the connections for metadata among these runtimes. Those for blocks stay on the current one.
+    /// Distributes the metadata connections over these runtimes. Block connections stay on the current
+    /// runtime.
     pub fn make_calls_on(self, runtimes: Vec<Handle>) {
         self.0.shared.make_calls_on(runtimes);
     }
@@ -100,7 +105,7 @@ impl Internal<'_> {
 
 pub(crate) fn connect(shared: &Shared, address: &str, trust: Option<&Trust>) -> Result<Peer> {
     let runtimes = shared.runtimes.get();
-    // Only an S3 gateway has such clients, and it may run in the process of a host.
+    // Only an S3 gateway has clients that use access keys, and the gateway may run inside a host's process.
     let is_of_key = shared.passes.as_ref().is_some_and(|passes| matches!(passes.source, Source::Key { .. }));
     let prefer_inside = |connected: Result<Channel, AddressError>| match connected {
         Ok(channel) if is_of_key => Ok(channel.or_inside(address)),

@@ -1,11 +1,13 @@
-//! A cache of where new directories are placed, so that `mkdir` knows whether to ask a shard or the coordinator.
+//! A cache of where new directories are placed, so that `mkdir` knows whether to ask a shard or the
+//! coordinator.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use eggs_proto::{InodeId, pb};
 
-/// After this time, what a shard has reported about a directory may be outdated. That costs a request, and nothing else.
+/// Time after which a shard's report about a directory may be outdated. An outdated entry only costs an extra
+/// request.
 const PLACING_FRESH: Duration = Duration::from_secs(10);
 const PLACINGS_MAX: usize = 4096;
 
@@ -23,14 +25,15 @@ impl PlacementCache {
         if placing == pb::Placing::Unknown {
             return;
         }
-        // It is cleared when it is full, because most entries are old by then.
+        // Clear the whole cache when it is full, because most entries are old by then.
         if self.0.len() >= PLACINGS_MAX && !self.0.contains_key(&directory) {
             self.0.clear();
         }
         self.0.insert(directory, (placing, Instant::now()));
     }
 
-    /// Call this when the mark that says whether new directories in it spread was set or removed.
+    /// Removes a directory's entry. Call this after setting or clearing the mark that controls whether its
+    /// new subdirectories are spread over shards.
     pub fn forget(&mut self, directory: InodeId) {
         self.0.remove(&directory);
     }

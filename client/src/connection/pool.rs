@@ -1,7 +1,8 @@
-//! Several connections to one daemon, while one would be the limit (ADR 0048).
+//! Opens additional connections to a daemon while a single connection would be the bottleneck (ADR 0048).
 //!
-//! A connection is one task on each side, so it uses one core. More are opened only at a rate that a host can give to a few clients at a
-//! time, and closed afterwards. So slow links and idle clients have one.
+//! A connection is one task on each side, so it uses one core. Additional connections are only opened at a
+//! rate of traffic that a host can sustain for a few clients at a time, and are closed afterwards. Slow links
+//! and idle clients therefore have a single connection.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -12,20 +13,21 @@ use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
 
 const CONNECTIONS_MAX: usize = 4;
-/// Load is counted over this time.
+/// The period over which load is measured.
 const PERIOD: Duration = Duration::from_secs(1);
-/// What one connection takes in a period. Each is about a third of a core.
+/// The load that one connection handles per period. This limit and `CALLS_MAX` each correspond to about a
+/// third of a core.
 const BYTES_MAX: usize = 256 << 20;
 const CALLS_MAX: usize = 2000;
 const CLOSED_AFTER: Duration = Duration::from_secs(10);
 
-/// Cheap to clone.
+/// A pool of connections to one daemon that grows with the load. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct Pool<T>(Arc<Mutex<State<T>>>);
 
 #[derive(Debug)]
 struct State<T> {
-    /// The first one always stays.
+    /// The open connections. The first connection is never closed.
     connections: Vec<T>,
     connections_max: usize,
     runtime: Handle,
@@ -48,7 +50,8 @@ impl Pool<Calls> {
 }
 
 impl<T: Clone + Send + 'static> Pool<T> {
-    /// Further connections run on `runtime`, and leave half of its workers for other work.
+    /// Creates a pool with one connection. Additional connections run on `runtime`, and leave half of its
+    /// workers for other work.
     pub fn new(first: T, runtime: &Handle) -> Pool<T> {
         Pool(Arc::new(Mutex::new(State {
             connections: vec![first],
@@ -80,7 +83,8 @@ impl<T: Clone + Send + 'static> Pool<T> {
     }
 }
 
-/// Requests in flight keep their connections until they end.
+/// Closes the additional connections once the load has dropped. Requests in flight keep their connections
+/// until they finish.
 async fn close_when_calm<T>(pool: Weak<Mutex<State<T>>>) {
     loop {
         sleep(CLOSED_AFTER).await;
@@ -91,7 +95,8 @@ async fn close_when_calm<T>(pool: Weak<Mutex<State<T>>>) {
 }
 
 impl<T> State<T> {
-    /// Returns whether one connection was enough since the last call.
+    /// Closes the additional connections if one connection has been enough since the last call, and returns
+    /// whether that was the case.
     fn close_if_calm(&mut self) -> bool {
         let is_calm = !std::mem::take(&mut self.was_busy);
         if is_calm {

@@ -1,4 +1,4 @@
-//! Requests to the registry, and how a client finds its cluster with them.
+//! Requests to the registry, including the requests with which a client discovers its cluster.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -31,12 +31,13 @@ impl Shared {
         R::reply(self.registry(request.op(), self.options.timeout).await?)
     }
 
-    /// For a request whose reply says nothing.
+    /// Sends a request to the registry, and discards the reply.
     pub async fn tell_registry(self: &Arc<Self>, op: registry_request::Op) -> Result<()> {
         self.registry(op, self.options.timeout).await.map(drop)
     }
 
-    /// Sends a request to the registry, and tries for `timeout`. Every request takes a lane: the registry knows which are writes.
+    /// Sends a request to the registry, retrying for up to `timeout`. Every request uses a session slot, and
+    /// the registry decides which requests are writes.
     pub fn registry<'a>(
         self: &'a Arc<Self>,
         op: registry_request::Op,
@@ -51,7 +52,8 @@ impl Shared {
         })
     }
 
-    /// The same, and also returns the replica that has answered.
+    /// Sends a request to the registry with the given session ids, and returns the reply together with the
+    /// replica that sent it.
     async fn registry_and_peer(
         self: &Arc<Self>,
         op: registry_request::Op,
@@ -100,7 +102,8 @@ impl Shared {
         self.ask_for_map(pb::ClusterMap::default(), timeout).await
     }
 
-    /// Brings the routes that are `known` up to date, and takes them in. Shuckle sends them only if they have changed.
+    /// Updates the routes in `known`, and starts using them. Shuckle (the registry) only sends the routes if
+    /// they have changed.
     pub async fn renew_routes(
         self: &Arc<Self>,
         known: &mut pb::ClusterMapReply,
@@ -161,7 +164,7 @@ pub(crate) fn join(
     })
 }
 
-/// Asks which cluster it is. The result has no map yet.
+/// Asks the registry for the cluster's identity. The returned connection has no map yet.
 pub(crate) fn find(
     options: Options,
     trust: Option<Trust>,
@@ -171,7 +174,7 @@ pub(crate) fn find(
         if options.shuckle.is_empty() {
             return Err(ClientError::Invalid("no registry address was given".to_owned()));
         }
-        // Not yet known which cluster: only `Hello` may say so.
+        // The cluster id is not known yet. Only `Hello` may be sent without it.
         let nobody = Arc::new(Shared::new(options.clone(), ClusterId([0; 16]), trust.clone(), None));
         let hello = match nobody.registry(registry_request::Op::Hello(pb::Hello {}), options.timeout).await? {
             registry_reply::Result::Hello(hello) => hello,
@@ -193,7 +196,8 @@ pub(crate) fn find(
     })
 }
 
-/// Names a request that a registry of an earlier release does not know, for the refusal.
+/// Returns a description for error messages, if the request is one that registries of earlier releases do not
+/// support.
 fn newer_feature(op: &registry_request::Op) -> Option<&'static str> {
     use registry_request::Op;
     Some(match op {

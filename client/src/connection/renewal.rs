@@ -1,7 +1,7 @@
 //! Lets a running client continue with a renewed login.
 //!
-//! When the registry rejects the login, the client reads the login's file again. It accepts only a login of the same user and the same
-//! cluster, so a mount never starts to act as another user.
+//! When the registry rejects the login, the client reads the login's file again. It accepts only a login of
+//! the same user and the same cluster, so a mount never starts to act as another user.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,24 +16,26 @@ use crate::connection::shared::Shared;
 use crate::error::{Refusal, Result};
 use crate::internal::Internal;
 
-/// The file may be on a file system that hangs.
+/// Timeout for reading the login file, which may be on a file system that hangs.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The state of a login that may be renewed.
 #[derive(Debug, Default)]
 pub(crate) struct Renewal {
-    /// The file in which a renewed login is looked for.
+    /// The file that is checked for a renewed login.
     pub file: OnceLock<PathBuf>,
-    /// The login that has replaced the one with which the client connected.
+    /// The renewed login, if one has replaced the login that the client connected with.
     renewed: Mutex<Option<Login>>,
     /// A description of the problem, for as long as the cluster rejects the login.
     rejection: watch::Sender<Option<String>>,
-    /// Whether the cluster has ever accepted the login. Until then a rejection is not logged, because connecting returns it as an error.
+    /// Whether the cluster has ever accepted the login. Until then a rejection is not logged, because
+    /// connecting returns it as an error.
     was_accepted: AtomicBool,
 }
 
 impl Login {
-    /// Returns this login with the secret that `file` has now, if the file has a new secret for the same user and cluster.
+    /// Returns this login with the secret that `file` has now, if the file has a new secret for the same user
+    /// and cluster.
     pub(crate) async fn renewed_in(&self, file: &Path) -> Option<Login> {
         let file = file.to_owned();
         let loading = tokio::task::spawn_blocking(move || Login::load(&file));
@@ -60,7 +62,8 @@ impl Shared {
         renewed.or_else(|| self.login().cloned())
     }
 
-    /// Sends a request that presents the login. If the registry rejects it and the file has a renewed login, sends it again with that one.
+    /// Sends a request that presents the login. If the registry rejects it and the file has a renewed login,
+    /// sends it again with that one.
     pub async fn with_current_login<T, F: Future<Output = Result<T>>>(
         self: &Arc<Self>,
         first: &Login,
@@ -80,7 +83,8 @@ impl Shared {
         send(renewed).await
     }
 
-    /// Records the registry's answer to the login. An open cluster needs no login, so a rejection is not a problem there.
+    /// Records the registry's answer to the login. An open cluster needs no login, so a rejection is not a
+    /// problem there.
     pub fn note_login_accepted(&self, is_accepted: bool) {
         let Some((passes, login)) = self.passes.as_ref().zip(self.login()) else { return };
         let rejection = (!is_accepted && self.is_closed.load(Ordering::Relaxed)).then(|| {
@@ -103,7 +107,8 @@ impl Shared {
 }
 
 impl Internal<'_> {
-    /// Returns a channel that describes the problem for as long as the cluster rejects the login. A client without a login has none.
+    /// Returns a channel that describes the problem for as long as the cluster rejects the login. Returns
+    /// `None` for a client without a login.
     pub fn login_rejection(self) -> Option<watch::Receiver<Option<String>>> {
         Some(self.0.shared.passes.as_ref()?.renewal.rejection.subscribe())
     }

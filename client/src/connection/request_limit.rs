@@ -1,7 +1,7 @@
-//! A limit on the reads and writes of contents that are in flight.
+//! Limits the number of content reads and writes in flight.
 //!
-//! It counts a span's blocks as one request, so waiting never looks like a slow disk. Reads and writes have a limit each, because a
-//! copy needs both.
+//! All blocks of a span count as one request, so waiting for the limit is never mistaken for a slow disk.
+//! Reads and writes have separate limits, because a copy needs both.
 
 use std::num::NonZeroU16;
 use std::sync::OnceLock;

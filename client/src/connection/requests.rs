@@ -1,11 +1,11 @@
-//! Which reply belongs to which request, so that callers send a message and get the reply of its type.
+//! Maps each request type to its reply type, so that callers get typed replies.
 
 use eggs_proto::pb;
 
 use crate::error::{ClientError, Result};
 
-/// Declares the trait of the requests to one service. Each line has the variant and type of a request, those of its reply, and the
-/// subject of the error if another reply comes.
+/// Declares the trait for the requests to one service. Each line gives the variant and type of a request, the
+/// variant and type of its reply, and the subject to name in the error for an unexpected reply.
 macro_rules! requests {
     ($name:ident: $ops:ident => $results:ident;
      $($op:ident($request:ident) => $result:ident($reply:ident), $what:literal;)*) => {

@@ -1,4 +1,5 @@
-//! The blocks that a client is sending, so that new spans go to other hosts, and blocks leave a host that is far behind (CL-22).
+//! Tracks the blocks that a client is sending, so that new spans go to other hosts, and blocks are moved away
+//! from a host that is far behind (CL-22).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,21 +18,22 @@ use eggs_wire::Channel;
 use crate::connection::map::Map;
 use crate::connection::shared::Shared;
 
-/// About what a connection has taken of each block, and not sent yet.
+/// Approximate number of bytes per block that a connection has accepted but not yet sent.
 const BUFFERED_BYTES: u64 = 2 << 20;
-/// A connection that has sent less in a whole patience stands still.
+/// A connection that sends fewer bytes than this during a whole timeout period counts as stalled.
 const MOVING_BYTES_MIN: u64 = 64 << 10;
 
 #[derive(Debug, Default)]
 pub(crate) struct Sending {
-    /// With the bytes that their connections have taken.
+    /// The blocks being sent, each with its block service and the number of bytes that its connection has
+    /// accepted.
     blocks: BTreeMap<BlockId, (BlockServiceId, Arc<AtomicUsize>)>,
-    /// By storage class.
+    /// Straggler detection for each storage class.
     laggards: BTreeMap<u32, Laggards>,
     slow: SlowHost,
 }
 
-/// A block counts as being sent until this is dropped.
+/// A guard that counts a block as being sent until the guard is dropped.
 pub(crate) struct Sent<'a> {
     shared: &'a Shared,
     block: BlockId,
@@ -39,7 +41,8 @@ pub(crate) struct Sent<'a> {
 }
 
 impl Sent<'_> {
-    /// Waits as long as the block moves at least once in `patience`, or a full link explains why it does not.
+    /// Waits for `call` as long as the block makes progress at least once per `patience`, or a saturated link
+    /// explains the lack of progress. Returns `None` if the transfer stalls.
     pub async fn while_moving<T>(
         &self,
         call: impl Future<Output = T>,
@@ -83,7 +86,7 @@ impl Shared {
         Sent { shared: self, block: block.block, bytes }
     }
 
-    /// For `NewBlocks.busy` of a new span.
+    /// Returns the disks that blocks are being sent to, for `NewBlocks.busy` of a new span.
     pub fn busy_disks(&self, layout: Layout) -> Vec<u64> {
         let most = if is_long(layout) { BUSY_DISKS_MAX } else { 0 };
         self.sending.lock().blocks.values().take(most).map(|(disk, _)| disk.0).collect()
@@ -101,12 +104,14 @@ impl Shared {
         self.sending.lock().slow.suspect_disks(self.elapsed()).to_vec()
     }
 
-    /// Whether a span may get a narrower layout to do without a slow host. While another host is silent, the slow one is needed.
+    /// Returns whether a span may use a narrower layout to avoid a slow host. While another host is
+    /// unresponsive, the slow host is needed.
     pub fn may_narrow(&self, layout: Layout) -> bool {
         self.map_at_hand().writable.may_narrow(layout) && self.silent_disks().is_empty()
     }
 
-    /// Has new blocks avoid the host of a disk. Returns false if the layout needs it, or if another host is slow already.
+    /// Makes new blocks avoid the host of a disk. Returns false if the layout needs that host, or if another
+    /// host is already marked as slow.
     pub fn note_slow(&self, disk: BlockServiceId, layout: Layout) -> bool {
         let map = self.map_at_hand();
         let slow = self.slow_disks(layout);
@@ -117,7 +122,8 @@ impl Shared {
         true
     }
 
-    /// A call with short blocks for these disks of one host was answered, or has timed out. Its times are by [`Shared::elapsed`].
+    /// Records that a call writing short blocks to these disks of one host has completed or timed out. The
+    /// call's times are measured with [`ClientShared::elapsed`].
     pub fn short_write_ended(&self, disks: &[BlockServiceId], call: Call) {
         let map = self.map_at_hand();
         let Some(&disk) = disks.first().filter(|&&disk| !map.is_bucket(disk)) else { return };
@@ -141,7 +147,7 @@ fn disks_of_host(map: &Map, one: BlockServiceId) -> Option<Vec<u64>> {
     Some(map.disks().filter(|(_, address)| address == host).map(|(disk, _)| disk).collect())
 }
 
-/// Compares the blocks of one span while they are sent.
+/// Compares the progress of one span's blocks while they are being sent.
 pub(crate) struct Race<'a> {
     shared: &'a Shared,
     map: Arc<Map>,
@@ -178,7 +184,8 @@ impl Race<'_> {
         }
     }
 
-    /// The disks that the span's blocks should leave. Short blocks have no race, and go by what other calls have shown.
+    /// Returns the disks that the span's blocks should be moved away from. Short blocks are not compared with
+    /// each other, so they rely on the results of other calls.
     pub fn slow_disks(&mut self) -> Vec<u64> {
         if is_long(self.layout) {
             self.loser().unwrap_or_default()
@@ -187,7 +194,7 @@ impl Race<'_> {
         }
     }
 
-    /// The disks of a host that is far behind. That ends the race.
+    /// Returns the disks of a host that is far behind, if there is one. Finding such a host ends the race.
     fn loser(&mut self) -> Option<Vec<u64>> {
         let transfers =
             self.runners.iter().map(|(&block, runner)| self.transfer(block, runner)).collect::<Vec<_>>();
@@ -205,7 +212,8 @@ impl Race<'_> {
         Some(disks)
     }
 
-    /// The shard has found other places, and avoided these disks. So new spans can do without the loser, too.
+    /// Records that the shard found a new placement that avoids these disks. If they include the slow host's
+    /// disks, new spans can avoid that host too.
     pub fn has_moved(&mut self, avoided: &[u64]) {
         if let Some(disks) = self.loser.take_if(|disks| disks.iter().all(|disk| avoided.contains(disk))) {
             self.shared.avoid(disks, SLOW_FOR);
@@ -216,7 +224,7 @@ impl Race<'_> {
         self.map.service(disk).map_or(0, |peer| peer.bulk.traffic().sent_bytes)
     }
 
-    /// The blocks of the span that share the connection to the host of a disk.
+    /// Returns how many of the span's blocks share the connection to a disk's host.
     fn blocks_on_host(&self, disk: BlockServiceId) -> u64 {
         let host = |disk| self.map.service(disk).map(|peer| &peer.address);
         self.runners.values().filter(|runner| host(runner.disk) == host(disk)).count().max(1) as u64
@@ -228,7 +236,7 @@ impl Race<'_> {
         let taken =
             self.shared.sending.lock().blocks.get(&block).map(|(_, bytes)| bytes.load(Ordering::Relaxed));
         let sent = host_bytes / self.blocks_on_host(runner.disk);
-        // Calls in memory pass no connection.
+        // In-process calls do not go through a connection.
         let done =
             taken.map_or(length, |taken| if host_bytes == 0 { taken as u64 } else { sent.min(taken as u64) });
         runner.result.unwrap_or(Transfer { length, done, took: runner.began.elapsed(), host_bytes })

@@ -1,4 +1,5 @@
-//! What all clones of a client share: channels, the cluster map, the leaders, the clock, and the numbers of writes.
+//! State shared by all clones of a client: channels, the cluster map, the leaders, the clock, and the
+//! sequence numbers of writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -41,17 +42,18 @@ use crate::types::Options;
 
 /// A map older than this is renewed in the background when it is used.
 const MAP_AGE_MAX: Duration = Duration::from_secs(5);
-/// However many ask at once, shuckle is asked this often at most.
+/// Minimum interval between map requests to shuckle (the registry), however many tasks want a new map.
 const MAP_INTERVAL_MIN: Duration = Duration::from_millis(100);
-/// A renewal takes this long at most; the map at hand serves meanwhile.
+/// Timeout for renewing the map. The cached map stays in use meanwhile.
 const RENEW_TIMEOUT: Duration = Duration::from_secs(3);
-/// For this long after a read has waited in vain for a block service, other reads do not wait for it.
+/// How long other reads skip waiting for a block service after one read has timed out waiting for it.
 const GIVEN_UP_FOR: Duration = Duration::from_secs(60);
-/// Connections kept at most; addresses come from maps and hints.
+/// Maximum number of cached connections. The addresses come from maps and hints.
 const PEERS_MAX: usize = 4096;
-/// Damaged blocks remembered as reported.
+/// Maximum number of damaged blocks that are remembered as already reported.
 const REPORTED_MAX: usize = 4096;
-/// Reads that leaders keep for this client: a quarter of the requests that one connection carries, so renewals always get through.
+/// Maximum number of long polls that this client keeps waiting at leaders. This is a quarter of the requests
+/// that one connection carries, so renewals always get through.
 const AWAITS_MAX: usize = 1024;
 
 #[derive(Debug)]
@@ -60,41 +62,44 @@ pub(crate) struct Shared {
     pub cluster: ClusterId,
     cluster_bytes: Bytes,
     pub clock: Mutex<ClientClock>,
-    /// Identifies the hosts of the cluster. Without it, nothing is encrypted.
+    /// Authenticates the cluster's hosts. If `None`, nothing is encrypted.
     pub trust: Option<Trust>,
-    /// The cluster has said that it is closed.
+    /// Whether the cluster has reported that it is closed.
     pub is_closed: AtomicBool,
-    /// Of a client with a login or an access key.
+    /// The pass (access token) state, if the client uses a login or an access key.
     pub passes: Option<Passes>,
     peers: Mutex<BTreeMap<String, Peer>>,
     map: RwLock<Arc<Map>>,
-    /// The replicas of all groups, and the client's even clock.
+    /// The replicas of all groups, and the client's monotonic clock.
     pub asker: Asker,
-    /// The last routes that shuckle has sent. The task that renews them holds the lock.
+    /// The latest routes received from shuckle. The task that renews them holds the lock.
     pub routes: tokio::sync::Mutex<pb::ClusterMapReply>,
     pub lanes: Mutex<Lanes>,
     pub slowed: Arc<Slowed>,
     /// Reply times of shards.
     pub shard_patience: Patience,
-    /// Reply times of the coordinator and the registry. Their requests can be long, which must not delay the failover of a shard.
+    /// Reply times of the coordinator and the registry. Their requests can be long, which must not delay the
+    /// failover of a shard.
     pub other_patience: Patience,
     pub awaits: tokio::sync::Semaphore,
     pub tickets: TicketCache,
-    /// The areas of directories that files have borrowed into, and when they were read.
+    /// Cached areas of the directories into which files have borrowed contents, with the time when they were
+    /// read.
     pub areas: Mutex<BTreeMap<InodeId, (Instant, Vec<u64>)>>,
 
     turn: AtomicUsize,
     reported: Mutex<BTreeSet<(u64, u64)>>,
-    /// Block services that a read has waited for in vain, and that have not answered since, and when that was.
+    /// Block services that a read timed out waiting for and that have not replied since, with the time of the
+    /// timeout.
     given_up: Mutex<BTreeMap<BlockServiceId, Instant>>,
-    /// How fast block services are.
+    /// Measured latencies of the block services.
     pub latencies: Mutex<Latencies>,
-    /// Which of their hosts do not answer, by address.
+    /// Tracks which block service hosts are unresponsive, by address.
     pub silences: Mutex<Silences<Arc<str>>>,
     pub sending: Mutex<Sending>,
     pub read_limit: RequestLimit,
     pub write_limit: RequestLimit,
-    /// As in [`pb::RequestHeader`].
+    /// Whether this client's requests are maintenance traffic, as in [`pb::RequestHeader`].
     pub is_upkeep: AtomicBool,
     /// Files that are being written, and the task that keeps them from expiring.
     pub keeper: Mutex<Keeper>,
@@ -107,26 +112,26 @@ pub(crate) struct Shared {
     pub reporter: Mutex<Option<Reporter>>,
     pub placings: Mutex<PlacementCache>,
     pub budgets: Mutex<Budgets>,
-    /// The quotas within which this client is moving something by a copy.
+    /// The quotas within which this client is currently moving files by copying them.
     pub moves_within: Mutex<Vec<eggs_proto::InodeId>>,
     /// Held while the usage of a quota is counted, so that callers share a count.
     pub counting: tokio::sync::Mutex<()>,
     pub runtimes: OnceLock<Runtimes>,
     /// Set if this client holds directories, with the task that keeps them.
     pub holding: OnceLock<(Arc<Holding>, AbortOnDropHandle<()>)>,
-    /// The same for shared holds.
+    /// Set if this client uses shared holds, with the task that maintains them.
     pub sharing: OnceLock<(Arc<Sharing>, AbortOnDropHandle<()>)>,
     pub partition: OnceLock<Partition>,
     pub caches: Caches,
     pub offline: OnceLock<Offline>,
 }
 
-/// What the next report of activity is made from.
+/// The state from which the next activity report is built.
 #[derive(Debug)]
 pub(crate) struct Reporter {
-    /// Tells this client from others of its user.
+    /// Distinguishes this client from other clients of the same user.
     pub client: u64,
-    /// The texts of each report.
+    /// The text fields, which are the same in every report.
     pub sender: pb::Activity,
     /// The counters at the start of the period.
     pub before: pb::Activity,
@@ -146,7 +151,7 @@ impl Shared {
             other_patience: Patience::new(options.another_after),
             options,
             cluster,
-            // Before the cluster is known, in `Hello`, it is empty.
+            // The cluster id is empty in `Hello`, before the cluster is known.
             cluster_bytes: ClusterId::from_bytes(&cluster.0)
                 .map_or_else(Bytes::new, |id| Bytes::copy_from_slice(&id.0)),
             clock: Mutex::default(),
@@ -201,8 +206,8 @@ impl Shared {
         self.clock.lock().now(self.elapsed()).unwrap_or_else(wall)
     }
 
-    /// The instant that a caller means by `at`. If it has come by this host's clock only, that clock is
-    /// ahead, and the caller means now.
+    /// Returns the instant that a caller means by `at`. If `at` is in the past by this host's clock but not
+    /// by the cluster's, the host's clock is ahead, and the caller means now.
     pub fn past(&self, at: Time) -> Time {
         let now = self.now();
         if at > now && at <= wall() { now } else { at }
@@ -223,7 +228,7 @@ impl Shared {
         }
     }
 
-    /// That of a request which reads these blocks.
+    /// Returns the header for a request that reads these blocks.
     pub fn header_for(&self, blocks: impl IntoIterator<Item = u64>) -> pb::RequestHeader {
         pb::RequestHeader { tickets: self.tickets.for_blocks(blocks), ..self.header() }
     }
@@ -239,19 +244,20 @@ impl Shared {
         reported.len() < REPORTED_MAX && reported.insert((service, block))
     }
 
-    /// Whether this block was reported, or will not be because too many were.
+    /// Returns whether this block was already reported, or will not be reported because the limit has been
+    /// reached.
     pub fn is_reported(&self, service: u64, block: u64) -> bool {
         let reported = self.reported.lock();
         reported.len() >= REPORTED_MAX || reported.contains(&(service, block))
     }
 
-    /// A fetch of this many bytes was answered.
+    /// Records a successful fetch of `bytes` bytes and its latency.
     pub fn fetch_answered(&self, service: BlockServiceId, bytes: u32, took: Duration) {
         self.given_up.lock().remove(&service);
         self.latencies.lock().answered(service, bytes, took);
     }
 
-    /// A read has waited for these services as long as it could, so others need not.
+    /// Records that a read timed out waiting for these services, so that other reads need not wait for them.
     pub fn give_up_waiting(&self, services: &[BlockServiceId]) {
         let mut given_up = self.given_up.lock();
         given_up.retain(|_, at| at.elapsed() < GIVEN_UP_FOR);
@@ -290,10 +296,11 @@ impl Shared {
         }
     }
 
-    /// If the whole cluster has one port, as that of `eggsctl up`, then the peer that has sent the map leads there. It is used instead of
-    /// the address in the map, which may mean nothing here if the port is forwarded.
+    /// If the whole cluster has a single port, as with `eggsctl up`, uses the connection that returned the
+    /// map for that port. The address in the map may be unreachable from here if the port is forwarded.
     pub fn keep_way_in(&self, map: &pb::ClusterMapReply, answered: Peer) {
-        // While a larger cluster starts, its map may have one port too, and come from another one.
+        // While a larger cluster is starting, its map may also list a single port, but come from a different
+        // port.
         let registry = map.stores.iter().find(|store| {
             store.kind() == pb::StoreKind::StoreShuckle && store.replicas > 0 && map.replicas <= 1
         });
@@ -304,8 +311,8 @@ impl Shared {
         }
     }
 
-    /// Drops the connections to addresses that neither the map nor the settings name, such as those of hosts that were replaced. A request
-    /// in flight holds its connection until it ends.
+    /// Drops the connections to addresses that neither the map nor the settings name, such as those of hosts
+    /// that were replaced. A request in flight holds its connection until it ends.
     fn forget_peers(&self, map: &pb::ClusterMapReply) {
         let settings = self.options.shuckle.iter().map(String::as_str);
         let of_buckets = map.block_services.iter().flat_map(|info| &info.also_at);
@@ -314,12 +321,12 @@ impl Shared {
         self.peers.lock().retain(|address, _| known.contains(address.as_str()));
     }
 
-    /// The map that is known here, however old.
+    /// Returns the cached map, however old it is.
     pub fn map_at_hand(&self) -> Arc<Map> {
         self.map.read().clone()
     }
 
-    /// The map that is known here. If it is no longer young, it is renewed in the background.
+    /// Returns the cached map, and renews it in the background if it is older than `MAP_AGE_MAX`.
     pub fn map(self: &Arc<Self>) -> Arc<Map> {
         let map = self.map_at_hand();
         if map.fetched.elapsed() > MAP_AGE_MAX {
@@ -328,7 +335,7 @@ impl Shared {
         map
     }
 
-    /// Renews the map in the background, unless that is being done.
+    /// Renews the map in the background, unless a renewal is already running.
     pub fn renew_soon(self: &Arc<Self>, seen: Instant) {
         if self.routes.try_lock().is_err() {
             return;
@@ -341,8 +348,8 @@ impl Shared {
         });
     }
 
-    /// Asks shuckle for the map, unless it was renewed since `seen`. After `patience` this waits no longer,
-    /// and the old map continues to serve.
+    /// Fetches the map from shuckle, unless it was renewed since `seen`. Stops waiting after `patience`, in
+    /// which case the old map stays in use.
     pub async fn renew_within(self: &Arc<Self>, seen: Instant, patience: Duration) {
         let shared = self.clone();
         let renewing = self.tasks.spawn(async move { shared.renew(seen).await });
@@ -357,19 +364,20 @@ impl Shared {
             return Ok(());
         }
         self.renew_routes(&mut routes, RENEW_TIMEOUT).await.inspect_err(|_| {
-            // Whoever waited behind this does not ask a shuckle that is away once more.
+            // Mark the map as fresh, so that the tasks queued behind this one do not each retry an offline
+            // shuckle.
             let mut map = Map::clone(&self.map_at_hand());
             map.fetched = Instant::now();
             *self.map.write() = Arc::new(map);
         })
     }
 
-    /// When the map that is known here was fetched.
+    /// Returns when the cached map was fetched.
     pub fn map_time(&self) -> Instant {
         self.map.read().fetched
     }
 
-    /// Takes in a map.
+    /// Installs a new cluster map.
     pub fn learn(&self, reply: &pb::ClusterMapReply) {
         self.learn_access(reply.access.as_ref());
         if let Some(trust) = &self.trust {
@@ -400,7 +408,7 @@ mod tests {
 
     use super::*;
 
-    /// A shard that answers when the test says so.
+    /// A fake shard that replies when the test tells it to.
     #[derive(Default)]
     struct FakeShard {
         asked: Notify,

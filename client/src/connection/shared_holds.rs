@@ -1,4 +1,5 @@
-//! The shell of [`SharedHolds`]: reads that the exclusive holds let through pass it, and so do all writes. One task runs its jobs.
+//! The I/O driver for [`SharedHoldCache`] (read delegations). All writes pass through it, and so do the reads
+//! that exclusive holds do not serve. One background task runs its jobs.
 
 use std::pin::pin;
 use std::sync::{Arc, Weak};
@@ -25,26 +26,28 @@ use crate::connection::lease::boot_time;
 use crate::connection::shared::Shared;
 use crate::error::Result;
 
-/// How long a program that ends waits until its leases are given back. They end by themselves, too.
+/// How long an exiting program waits for its leases to be released. The leases also expire on their own.
 const END_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(crate) struct Sharing {
     holds: Mutex<SharedHolds>,
-    /// Wakes the task.
+    /// Wakes the background task.
     work: Notify,
-    /// A job has ended.
+    /// Notified when a job has finished.
     progress: Notify,
 }
 
 /// # Holding directories
 impl Client {
-    /// From now on, this client keeps the names and attributes of directories in which it reads much, and answers look-ups, `stat` and
-    /// listings there from memory. The answers are never out of date: a client that changes such a directory first waits until this one
-    /// has dropped it. That takes milliseconds, or up to 5 s if this process dies or is stuck. It uses up to 128 MiB.
+    /// Makes this client cache the names and attributes of directories that it reads often, and serve
+    /// lookups, `stat` and listings in them from memory. The results are never stale, because a client that
+    /// changes such a directory first waits until this client has dropped its copy. That takes milliseconds,
+    /// or up to 5 s if this process dies or hangs. The cache uses up to 128 MiB.
     ///
-    /// `holder` names the client, for people. Call [`Client::end_shared_holds`] before the program ends. Later calls have no effect,
-    /// and neither has this one while a host runs 0.3.0 or older.
+    /// `holder` is a human-readable name for this client. Call [`Client::end_shared_holds`] before the
+    /// program exits. Only the first call has an effect, and nothing is cached while any host runs 0.3.0 or
+    /// older.
     pub fn share_directories(&self, holder: &str) {
         self.shared.sharing.get_or_init(|| {
             let holder = holder[..holder.floor_char_boundary(HOLDER_BYTES_MAX)].to_owned();
@@ -60,7 +63,8 @@ impl Client {
         });
     }
 
-    /// Ends [`Client::share_directories`] for good, so that no writer waits for this client. It returns within a second.
+    /// Permanently ends the caching started by [`Client::share_directories`], so that no writer waits for
+    /// this client. Returns within a second.
     pub async fn end_shared_holds(&self) {
         let Some(sharing) = self.shared.sharing() else { return };
         sharing.with(SharedHolds::end);
@@ -76,7 +80,7 @@ impl Client {
         let _ = timeout(END_TIMEOUT, ended).await;
     }
 
-    /// Whether this client keeps what it reads in a directory now.
+    /// Returns whether this client currently has a shared hold on a directory.
     #[doc(hidden)]
     pub fn has_shared_hold(&self, directory: InodeId) -> bool {
         self.shared.sharing().is_some_and(|sharing| sharing.holds.lock().holds(directory, boot_time()))
@@ -84,7 +88,8 @@ impl Client {
 }
 
 impl Sharing {
-    /// Calls the core, and wakes the task if that has made a job.
+    /// Runs `call` on the `SharedHoldCache` state machine, and wakes the background task if there are new
+    /// jobs.
     fn with<T>(&self, call: impl FnOnce(&mut SharedHolds) -> T) -> T {
         let mut holds = self.holds.lock();
         let result = call(&mut holds);
@@ -96,7 +101,7 @@ impl Sharing {
     }
 }
 
-/// Tells the core how a write has ended, also if its caller is dropped.
+/// A guard that reports the outcome of a write to `SharedHoldCache`, even if the caller is dropped.
 pub(super) struct OwnWrite<'a>(Option<(&'a Sharing, Writing)>);
 
 impl OwnWrite<'_> {
@@ -115,7 +120,8 @@ impl Drop for OwnWrite<'_> {
     }
 }
 
-/// Whether a walk leaves the attributes or the contents of its inode to another request, which the shard's own answer may save.
+/// Returns whether a walk reply lacks the inode's attributes or contents. Fetching them takes another
+/// request, which a reply from the shard might avoid.
 fn is_partial(reply: &shard_reply::Result) -> bool {
     let shard_reply::Result::Walk(walk) = reply else { return false };
     let lacks_attributes = walk.stopped.is_none() && walk.attributes.is_none();
@@ -140,7 +146,8 @@ impl Shared {
         };
         Box::pin(async move {
             let answer = sharing.with(|holds| holds.answer(shard, &op, boot_time()));
-            // In an outage only the requests that were sent before are answered, so no answer may lead to others.
+            // During an outage, only previously sent requests can be served, so a reply must not make further
+            // requests necessary.
             if let Some(answer) = answer.filter(|answer| self.offline.get().is_none() || !is_partial(answer))
             {
                 return Ok(Ok(answer));
@@ -156,7 +163,8 @@ impl Shared {
         })
     }
 
-    /// The request shows the token of this client's exclusive holds. Otherwise a listing that is fetched ahead would recall them.
+    /// Sends a read that may request shared holds. The request carries the token of this client's exclusive
+    /// holds, because a prefetched listing would otherwise recall them.
     fn read_and_hold(
         self: &Arc<Self>,
         shard: ShardId,
@@ -172,7 +180,8 @@ impl Shared {
         self.shard_call_sharing(shard, op, share, READ, deadline)
     }
 
-    /// Call this just before a write is sent. It may add the client's lease to the write.
+    /// Registers a write with the shared holds, and may add the client's lease to the write. Call this just
+    /// before the write is sent.
     pub(super) fn begin_own_write(&self, shard: ShardId, write: &mut pb::Write) -> OwnWrite<'_> {
         let sharing = self.sharing();
         OwnWrite(
@@ -181,7 +190,8 @@ impl Shared {
         )
     }
 
-    /// Makes the next `stat` of an inode ask its shard. No shared hold covers its areas.
+    /// Forces the next `stat` of an inode to go to its shard, because shared holds do not cover an inode's
+    /// areas.
     pub fn forget_attributes(&self, inode: InodeId) {
         if let Some(sharing) = self.sharing() {
             sharing.with(|holds| holds.forget_attributes(inode));
@@ -217,7 +227,7 @@ async fn run(sharing: Arc<Sharing>, shared: Weak<Shared>) {
     }
 }
 
-/// Returns the job with its answer, or with `None` if the shard has not answered.
+/// Runs a job, and returns it with its reply, or with `None` if the shard did not reply.
 async fn perform(shared: Arc<Shared>, job: Job) -> (Job, Option<WithGrant>) {
     if job.gives_up_holds {
         shared.report_uses_early(job.shard).await;

@@ -1,6 +1,6 @@
-//! The tickets that shards have answered (`eggs_proto::ticket`). Only a user with grants gets any.
+//! Caches the tickets that shards return (`eggs_proto::ticket`). Only users with grants receive tickets.
 //!
-//! A ticket that was dropped here, or has ended, comes again with the metadata that it came with.
+//! A ticket that was evicted or has expired is obtained again by rereading the metadata that it came with.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,17 +9,18 @@ use eggs_proto::pb;
 use eggs_proto::ticket::Subject;
 use parking_lot::Mutex;
 
-/// At least this many recent tickets are kept, and at most twice as many: some 15 MiB. No reply has more.
+/// Size of one cache generation. The cache keeps at least this many recent tickets, and at most twice as many
+/// (about 15 MiB). No reply contains more.
 const RECENT: usize = 1 << 17;
 
 #[derive(Debug, Default)]
 pub(crate) struct TicketCache {
     is_used: AtomicBool,
-    /// The seals that have come or were shown recently, and those before.
+    /// Two generations of seals: the recently received or used seals, and the older seals.
     seals: Mutex<[HashMap<Subject, Seal>; 2]>,
 }
 
-/// As in [`pb::Ticket`].
+/// The seal and area of a [`pb::Ticket`].
 #[derive(Debug, Clone, Copy)]
 struct Seal {
     seal: u64,
@@ -48,7 +49,7 @@ impl TicketCache {
         }
     }
 
-    /// Those of the `wanted` tickets that are here.
+    /// Returns the `wanted` tickets that are in the cache.
     pub fn show<I: IntoIterator<Item = Subject>>(&self, wanted: impl FnOnce() -> I) -> Vec<pb::Ticket> {
         if !self.is_used.load(Ordering::Acquire) {
             return Vec::new();

@@ -1,6 +1,7 @@
-//! Messages as one word, which people paste into terminals and chats: a prefix that says what it is, and base32.
+//! Encodes messages as single tokens that people can paste into terminals and chats. A token is a prefix that
+//! identifies its type, followed by base32.
 //!
-//! The word ends with a CRC, so one that was cut off or mistyped is not taken for another.
+//! The token ends with a CRC, so a truncated or mistyped token is not mistaken for a different token.
 
 use data_encoding::BASE32_NOPAD;
 use eggs_proto::{Message, pb};
@@ -8,13 +9,13 @@ use eggs_proto::{Message, pb};
 use crate::error::{ClientError, Result};
 
 const CRC_BYTES: usize = 4;
-/// What shells, chats and editors put around a word: quotes, and a byte-order mark.
+/// Characters that shells, chats and editors put around a token: quotes, and a byte-order mark.
 const AROUND: [char; 8] = ['\'', '"', '`', '‘', '’', '“', '”', '\u{feff}'];
 
-/// A message that people paste.
+/// A message that can be encoded as a token for pasting.
 pub(crate) trait Token: Message {
     const PREFIX: &'static str;
-    /// For messages.
+    /// The name of the token type, for error messages.
     const NAME: &'static str;
 }
 
@@ -34,8 +35,9 @@ pub(crate) fn write<M: Token>(message: &M) -> String {
     format!("{}{}", M::PREFIX, encode(&bytes))
 }
 
-/// Reads what [`write`] has written. Blanks, line breaks and quotes may be anywhere, since terminals and mail programs add them. People
-/// who do not see what they paste do it again, so the same word twice in a row counts once.
+/// Parses the output of [`write`]. Spaces, line breaks and quotes are ignored anywhere, because terminals and
+/// mail programs add them. The same token twice in a row is accepted, because people who cannot see their
+/// input often paste it twice.
 pub(crate) fn read<M: Token>(text: &str) -> Result<M> {
     let word: String =
         text.chars().filter(|letter| !letter.is_whitespace() && !AROUND.contains(letter)).collect();
@@ -58,13 +60,13 @@ pub(crate) fn read<M: Token>(text: &str) -> Result<M> {
     })
 }
 
-/// A field of 32 bytes.
+/// Converts a token's field to an array of 32 bytes.
 pub(crate) fn array<M: Token>(bytes: &[u8]) -> Result<[u8; 32]> {
     let wrong = |_| ClientError::Invalid(format!("this is {} of another version", M::NAME));
     <[u8; 32]>::try_from(bytes).map_err(wrong)
 }
 
-/// Base32 of RFC 4648, in small letters.
+/// Encodes bytes as lowercase base32 (RFC 4648).
 fn encode(bytes: &[u8]) -> String {
     BASE32_NOPAD.encode(bytes).to_ascii_lowercase()
 }

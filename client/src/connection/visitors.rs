@@ -1,4 +1,4 @@
-//! For the dashboard, which has the cluster secret and acts for users whose logins it does not keep.
+//! Support for the dashboard, which has the cluster secret and acts for users without storing their logins.
 
 use std::fmt;
 use std::sync::Arc;
@@ -14,17 +14,18 @@ use crate::connection::shared::Shared;
 use crate::error::{ClientError, Result};
 use crate::types::Options;
 
-/// Gives a client of [`Client::connect_for_visitor`] its further passes.
+/// Issues further passes (access tokens) to a client created by [`Client::connect_for_visitor`].
 #[doc(hidden)]
 pub trait PassIssuer: fmt::Debug + Send + Sync {
     fn user(&self) -> &str;
 
-    /// `None`: the user gets no more passes.
+    /// Issues a new pass, or returns `None` if the user may not have any more passes.
     fn issue(&self) -> BoxFuture<'_, Result<Option<pb::Pass>>>;
 }
 
 impl Client {
-    /// A pass for a login, whose addresses are not used. `None`: the registry does not accept it.
+    /// Exchanges a login for a pass, ignoring the login's addresses. Returns `None` if the registry rejects
+    /// the login.
     #[doc(hidden)]
     pub async fn pass_for(&self, login: &Login) -> Result<Option<pb::Pass>> {
         match self.shared.exchange(login, self.options().timeout).await {
@@ -33,7 +34,7 @@ impl Client {
         }
     }
 
-    /// A new client that shows `pass`, and lacks the secret of this one.
+    /// Creates a client that authenticates with `pass`, and does not have this client's cluster secret.
     #[doc(hidden)]
     pub fn connect_for_visitor<'a>(
         &'a self,
@@ -53,7 +54,8 @@ impl Client {
         })
     }
 
-    /// Has a client of [`connect_for_visitor`](Self::connect_for_visitor) show this pass from now on.
+    /// Makes a client created by [`connect_for_visitor`](Self::connect_for_visitor) use this pass from now
+    /// on.
     #[doc(hidden)]
     pub fn show_pass(&self, pass: &pb::Pass) {
         self.shared.take_pass(pass);

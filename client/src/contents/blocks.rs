@@ -1,6 +1,7 @@
-//! Single blocks over the wire: one write or fetch, and how long it may take.
+//! Writes and fetches single blocks over the network, with timeouts.
 //!
-//! A transfer may take as long as it moves. If it stands still for `block_timeout`, it has failed.
+//! A transfer may take any length of time as long as it makes progress. It fails if it stalls for
+//! `block_timeout`.
 
 use futures_util::future::BoxFuture;
 use std::sync::Arc;
@@ -27,23 +28,25 @@ use crate::contents::fetching::Fetching;
 use crate::error::block_error_message;
 use crate::metrics::Kind;
 
-/// A block service that breaks off or cannot be connected to is asked again for this long: a daemon that
-/// restarts is back by then, and one that is not is replaced soon enough.
+/// How long to retry a block service that drops or refuses the connection. A restarting daemon is back within
+/// this time, and any other daemon is replaced soon enough.
 const RECONNECT_MAX: Duration = Duration::from_millis(1500);
-/// How long to ask a busy block service again while the registry reports it as healthy. The others are probably as busy, and to
-/// begin again with them would cause more work for all. The registry reports a disk that hangs before this time is over.
+/// How long to retry a busy block service while the registry reports it as healthy. Other services are
+/// probably just as busy, and starting over with them would add to the load. The registry reports a hung disk
+/// within this time.
 const BUSY_MAX: Duration = Duration::from_secs(60);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
-/// For fetches up to this length, a call of their own costs more than the copies that a stream of calls makes.
+/// Maximum length of a fetch that uses a stream of calls. Up to this length, a separate call costs more than
+/// the extra copies that the stream makes.
 const SHORT_BYTES_MAX: u32 = 64 << 10;
 
-/// Why a block was not written there.
+/// Why a block could not be written to a block service.
 enum WriteFailure {
-    /// It refused.
+    /// The block service rejected the write.
     Refused(String),
-    /// It has too much to do.
+    /// The block service is overloaded.
     Busy(String),
-    /// It could not be reached.
+    /// The block service could not be reached.
     Transport(String),
 }
 
@@ -52,18 +55,20 @@ pub(crate) fn client(channel: Channel) -> BlockServiceClient<Channel> {
 }
 
 impl Shared {
-    /// How long to go on asking a block service that has too much to do.
+    /// Returns how long to keep retrying an overloaded block service.
     pub fn busy_patience(self: &Arc<Self>, service: BlockServiceId) -> Duration {
         if self.map().writable(service) { BUSY_MAX } else { self.options.block_timeout }
     }
 
-    /// How long a write may make no progress. The service of a bucket repeats its own requests meanwhile.
+    /// Returns how long a write may go without progress. Buckets get longer, because their block service
+    /// retries its own requests.
     pub fn write_patience(&self, service: BlockServiceId) -> Duration {
         self.options.block_timeout
             + if self.map_at_hand().is_bucket(service) { BUSY_MAX } else { Duration::ZERO }
     }
 
-    /// Writes one block, in pieces of at most a message. Returns the proof, or why there is none.
+    /// Writes one block, given as pieces that each fit in a message. Returns the write proof, or the reason
+    /// for the failure.
     pub fn write_block<'a>(
         self: &'a Arc<Self>,
         block: &'a WriteBlock,
@@ -72,7 +77,7 @@ impl Shared {
         self.write_block_unless_busy(block, pieces, BUSY_MAX)
     }
 
-    /// As [`Shared::write_block`], but a busy service is asked again for `busy_max` at most.
+    /// Like [`ClientShared::write_block`], but retries a busy service for at most `busy_max`.
     pub fn write_block_unless_busy<'a>(
         self: &'a Arc<Self>,
         block: &'a WriteBlock,
@@ -81,8 +86,8 @@ impl Shared {
     ) -> BoxFuture<'a, Result<Bytes, String>> {
         let span = debug_span!("block_write", block = %block.block, block_service = %block.service, bytes = block.size);
         Box::pin(self.counters.measure(Kind::BlockWrite, span, async move {
-            // Each kind of trouble has its own deadline. So a service that was busy for long and restarts now
-            // still gets the full time for a restart.
+            // Each kind of failure has its own deadline, so a service that restarts after being busy for a
+            // long time still gets the full time to restart.
             let mut busy = None;
             let mut away = None;
             let mut backoff = Backoff::default();
@@ -114,7 +119,7 @@ impl Shared {
                 if since.elapsed() + pause > patience {
                     return Err(why);
                 }
-                // Where a busy service is has not changed.
+                // Renew the map only for an unreachable service. A busy service has not moved.
                 if away.is_some() {
                     self.renew_within(seen, pause).await;
                 }
@@ -164,7 +169,7 @@ impl Shared {
         match reply.result {
             Some(write_block_reply::Result::Proof(proof)) => Ok(proof),
             Some(write_block_reply::Result::Error(error)) => match BlockError::from_code(error.code) {
-                // It moved to another host: the map will say.
+                // The block service has moved to another host, which a new map will show.
                 Some(BlockError::UnknownBlockService) => {
                     Err(WriteFailure::Transport(block_error_message(&error)))
                 }
@@ -175,12 +180,12 @@ impl Shared {
         }
     }
 
-    /// Fetches a range of a block, in the pieces in which it came.
+    /// Fetches a range of a block, and returns it in the pieces in which it arrived.
     pub async fn fetch_block(self: &Arc<Self>, fetch: Fetch) -> Result<Vec<Bytes>, FetchFailure> {
         self.fetch_watched(&Fetching::new(self.map(), fetch)).await
     }
 
-    /// The same for a caller that watches its progress.
+    /// Like `fetch_block`, for a caller that monitors the progress of the fetch.
     pub async fn fetch_watched(self: &Arc<Self>, fetching: &Fetching) -> Result<Vec<Bytes>, FetchFailure> {
         let _turn = fetching.turn(self).await;
         let Fetch { block, service, length, .. } = fetching.fetch;
@@ -227,7 +232,8 @@ impl Shared {
         collect(stream, fetching).await
     }
 
-    /// Fetches over a stream of calls (ADR 0048). `None`: no disk has answered, so make an ordinary call.
+    /// Fetches over a stream of calls (ADR 0048). Returns `None` if no disk replied, in which case the caller
+    /// makes an ordinary call.
     async fn fetch_short(&self, peer: &Peer, fetch: &Fetch) -> Option<Result<Bytes, FetchFailure>> {
         let &Fetch { service, block, offset, length, .. } = fetch;
         let range = pb::BlockRange { block_service: service.0, block: block.0, offset, length, cell_size: 0 };
@@ -240,7 +246,8 @@ impl Shared {
         }
     }
 
-    /// Fetches part of a cell, and checks it (CL-34). `None`: read the whole cell, which finds out what is wrong.
+    /// Fetches and verifies part of a cell (CL-34). Returns `None` on any failure. The caller then reads the
+    /// whole cell, which identifies the problem.
     pub async fn fetch_part(self: &Arc<Self>, part: &CellPart) -> Option<Bytes> {
         let Fetch { service, block, offset, length, .. } = part.fetch;
         let range = pb::BlockRange {
@@ -297,7 +304,7 @@ impl Shared {
         });
     }
 
-    /// What is known about services before they are asked for blocks.
+    /// Returns a function that rates a block service by what is known about it before a fetch.
     pub fn standing(self: &Arc<Self>) -> impl Fn(BlockServiceId) -> Standing {
         let map = self.map();
         let shared = self.clone();
@@ -336,7 +343,7 @@ async fn collect(
                 pieces.push(bytes);
             }
             Some(Part::Data(_)) => return unreachable("more bytes than asked for"),
-            // The cells' own CRCs say more than this one, which is of what was sent.
+            // Ignore this CRC, which only covers the bytes as sent. The cells' own CRCs are a stronger check.
             Some(Part::Crc(_)) if total == length => return Ok(pieces),
             Some(Part::Crc(_)) | None => return unreachable("fewer bytes than asked for"),
             Some(Part::Error(error)) => return Err(fetch_failure(&error)),
@@ -344,12 +351,12 @@ async fn collect(
     }
 }
 
-/// What a block service's refusal says of the block.
+/// Converts a block service's error to a `FetchFailure`.
 pub(crate) fn fetch_failure(error: &pb::Error) -> FetchFailure {
     match BlockError::from_code(error.code) {
         Some(BlockError::UnknownBlock) => FetchFailure::Damaged(Damage::Missing),
         Some(BlockError::Corrupt) => FetchFailure::Damaged(Damage::Corrupt),
-        // The ticket comes again from a shard, which may be away.
+        // A new ticket has to come from a shard, which may be offline.
         Some(BlockError::BadCertificate) => FetchFailure::Unreachable(block_error_message(error)),
         Some(code) if code.retry() == Retry::Never => FetchFailure::Refused(block_error_message(error)),
         _ => FetchFailure::Unreachable(block_error_message(error)),

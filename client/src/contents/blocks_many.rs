@@ -1,7 +1,7 @@
-//! Many blocks in one request: written, fetched, checked or erased. Each request goes to one host.
+//! Batched block requests: writes, fetches, checks and erases. Each request goes to one host.
 //!
-//! If a host refuses or does not answer, that is the result for each of the blocks. The caller can then
-//! handle them one by one.
+//! If a host rejects a request or does not reply, every block in the request gets that error. The caller can
+//! then handle the blocks one by one.
 
 use futures_util::future::BoxFuture;
 use std::collections::BTreeMap;
@@ -27,24 +27,26 @@ use crate::contents::blocks::{client, fetch_failure, silent};
 use crate::error::block_error_message;
 use crate::metrics::Kind;
 
-/// Bytes of blocks in one request or answer: with what is said of each, well below the limit of a message.
+/// Maximum block data in one request or reply. Together with the per-block metadata, this stays well below
+/// the message size limit.
 pub(crate) const REQUEST_BYTES_MAX: usize = 4 << 20;
-/// Blocks in one request.
+/// Maximum number of blocks in one request.
 const REQUEST_BLOCKS_MAX: usize = 1024;
-/// Requests under way for one call.
+/// Maximum number of requests in flight for one call.
 const REQUESTS_IN_FLIGHT: usize = 4;
-/// A host reads or erases blocks for this long before it must have answered.
+/// Timeout for a request that makes a host check or erase blocks.
 const WORK_TIMEOUT: Duration = Duration::from_secs(30);
-/// Blocks in one request to check them on their disks. They may be large, and the host must read all of them in that time.
+/// Maximum number of blocks in one check request. The blocks may be large, and the host must read all of them
+/// within `WORK_TIMEOUT`.
 const CHECKS_MAX: usize = 64;
 
 const _: () = assert!(REQUEST_BYTES_MAX + REQUEST_BLOCKS_MAX * 128 <= MESSAGE_BYTES_MAX);
 
-/// Why a block was not written together with others.
+/// Why a block in a batched write was not written.
 pub enum NotWritten {
-    /// The service had too much to do, for as long as a writer waits for that.
+    /// The block service stayed overloaded for as long as a writer retries.
     Busy(String),
-    /// The block may be written alone.
+    /// The write failed for another reason. The caller may retry the block on its own.
     Failed(String),
 }
 
@@ -73,8 +75,8 @@ impl Shared {
         })
     }
 
-    /// Writes blocks of one host. Blocks that were refused as busy are sent again, many in one request as before: one by
-    /// one they would cause more work.
+    /// Writes blocks to one host. Blocks that are rejected as busy are retried in a batch again, because
+    /// separate requests would add to the load.
     async fn write_to(
         self: &Arc<Self>,
         peer: Peer,
@@ -88,7 +90,7 @@ impl Shared {
             let asked = left.iter().map(|&n| blocks[n].clone()).collect();
             match self.write_to_once(&peer, asked).await {
                 Err(why) if left.len() == blocks.len() => return Err(why),
-                // The others are written.
+                // The blocks that are not in `left` already have their results, so only fail the rest.
                 Err(why) => {
                     tracing::debug!(blocks = left.len(), %why, "no answer to what is left of a request of many blocks");
                     let failed = |&n: &usize| results[n] = pb::ProvenBlock::default();
@@ -116,7 +118,7 @@ impl Shared {
         }
     }
 
-    /// If the host has too much to do, that is the answer for each block.
+    /// Sends one batched write to a host. If the host is overloaded, every block gets a busy error.
     pub(super) async fn write_to_once(
         &self,
         peer: &Peer,
@@ -199,7 +201,7 @@ impl Shared {
         })
     }
 
-    /// Has blocks read and checked where they are.
+    /// Makes the block services read and verify blocks locally.
     pub fn check_many<'a>(
         self: &'a Arc<Self>,
         blocks: Vec<pb::ExpectedBlock>,
@@ -249,7 +251,8 @@ impl Shared {
         })
     }
 
-    /// Sends each item to the host of its block service, many to a request; answers in the order of the items.
+    /// Sends each item to the host of its block service, in batches. Returns the results in the order of the
+    /// items.
     async fn spread<I, R, F>(
         self: &Arc<Self>,
         kind: Kind,
@@ -274,7 +277,7 @@ impl Shared {
             }
         }
         let requests = hosts.into_values().flat_map(|(peer, mut items)| {
-            // A request that touches few disks costs few syncs.
+            // Sort by disk, because a request that touches few disks needs few syncs.
             items.sort_by_key(|(_, item)| about(item).0);
             let requests = cut_up(items, cut, |(_, item)| about(item).1);
             requests.into_iter().map(move |items| (peer.clone(), items))
@@ -327,7 +330,7 @@ fn is_busy(error: &pb::Error) -> bool {
     BlockError::from_code(error.code) == Some(BlockError::Busy)
 }
 
-/// The whole request was.
+/// Returns an error if the whole request was rejected.
 fn refused(error: Option<pb::Error>) -> Result<(), String> {
     error.map_or(Ok(()), |error| Err(block_error_message(&error)))
 }

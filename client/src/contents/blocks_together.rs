@@ -1,6 +1,7 @@
-//! Writes the blocks of a short span with one call for each host, since a call costs more than their bytes.
+//! Writes the blocks of a short span with one call per host, because a call costs more than transferring such
+//! small blocks.
 //!
-//! The call is only a shortcut. A block for which it brings no clear answer is written alone.
+//! The combined call is only an optimization. Any block without a definite result is then written on its own.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,17 +26,18 @@ use crate::contents::reader::join;
 use crate::error::block_error_message;
 use crate::metrics::Kind;
 
-/// Blocks that are sent at the same time, to one host.
+/// Blocks that are sent to one host in a single call.
 pub(crate) enum Parcel {
     Alone(WriteBlock),
     Together(Vec<WriteBlock>),
 }
 
-/// A block with its proof, or why it has none.
+/// A block with its write proof, or the reason why the write failed.
 pub(crate) type Ended = (WriteBlock, Result<Bytes, String>);
 
 impl Shared {
-    /// Blocks that were placed again go alone, because something is wrong with disks then.
+    /// Groups a span's blocks into calls. Blocks that had to be placed again are sent on their own, because
+    /// that indicates trouble with the disks.
     pub fn parcels(&self, blocks: impl IntoIterator<Item = WriteBlock>, span: &Encoded) -> Vec<Parcel> {
         let map = self.map_at_hand();
         let is_short = u64::from(span.size) <= SMALL_FILE_BYTES_MAX;
@@ -55,7 +57,8 @@ impl Shared {
         parcels
     }
 
-    /// Writes each block as patiently as [`Shared::write_block`] does. A slow disk delays the others of its host, but fails none of them.
+    /// Writes each block of a parcel, with the same retries as [`ClientShared::write_block`]. A slow disk
+    /// delays the other blocks for its host, but does not make them fail.
     pub async fn write_parcel(self: &Arc<Self>, parcel: Parcel, span: &Encoded) -> Vec<Ended> {
         let blocks = match parcel {
             Parcel::Alone(block) => {
@@ -79,8 +82,9 @@ impl Shared {
                 let written = match answer {
                     Some(Proven::Proof(proof)) => Ok(proof),
                     Some(Proven::Error(error)) if !is_passing(&error) => Err(block_error_message(&error)),
-                    // The healthy disks have their blocks by now. The one that hangs says that it is busy with its own, and has had its
-                    // time. If only the network is slow, a single block may take as long as it moves.
+                    // The call timed out, so the healthy disks have their blocks by now. A hung disk reports
+                    // that it is still busy with its block, and gets no more time. If only the network is
+                    // slow, a single block may take as long as it makes progress.
                     _ if is_late => {
                         self.write_block_unless_busy(&block, &span.slices(block.index), Duration::ZERO).await
                     }
@@ -92,7 +96,8 @@ impl Shared {
         join_all(ends.collect::<Vec<_>>()).await
     }
 
-    /// Tries once to write all blocks of a span, and gives up at the first failure. Returns the proofs in order.
+    /// Tries once to write all blocks of a span, and gives up at the first failure. Returns the proofs in
+    /// order.
     pub async fn write_without_retry(
         self: &Arc<Self>,
         blocks: Vec<WriteBlock>,
@@ -122,7 +127,7 @@ impl Shared {
         Ok(proofs)
     }
 
-    /// One call, with blocks of one host. There is an answer for each.
+    /// Writes blocks to one host in a single call, and returns a result for each block.
     async fn write_together(
         self: &Arc<Self>,
         blocks: &[WriteBlock],
@@ -150,7 +155,7 @@ impl Shared {
     }
 }
 
-/// Whether the disk may take the block a little later, or on another host.
+/// Returns whether the error is transient: the disk may accept the block a little later, or on another host.
 fn is_passing(error: &pb::Error) -> bool {
     matches!(BlockError::from_code(error.code), Some(BlockError::Busy | BlockError::UnknownBlockService))
 }

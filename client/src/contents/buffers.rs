@@ -1,7 +1,8 @@
-//! The long buffers of writers that have ended, for the next writers of this process (ADR 0048).
+//! A process-wide pool in which finished writers leave their large buffers for later writers (ADR 0048).
 //!
-//! The kernel clears each new page when it is first touched, which costs more than to fill it. The allocator returns free pages within a
-//! second, so it keeps few from one file to the next. A buffer comes back with its old bytes: its taker clears or overwrites them.
+//! The kernel zeroes each new page when it is first touched, which costs more than filling the page. The
+//! allocator releases free pages within a second, so it keeps few of them from one file to the next. A reused
+//! buffer still contains its old bytes, and the caller must clear or overwrite them.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -9,26 +10,30 @@ use std::time::{Duration, Instant};
 use bytes::BytesMut;
 use parking_lot::Mutex;
 
-/// The allocator reuses shorter buffers well.
+/// Minimum size of a pooled buffer. The allocator reuses smaller buffers well enough.
 const KEPT_BYTES_MIN: usize = 1 << 20;
-/// The pool keeps enough buffers for three writers with the default policies. The limit is lower on a machine with little memory.
+/// Maximum total size of the pool, enough for three writers with the default policies. The limit is lower on
+/// a machine with little memory.
 const POOL_BYTES_MAX: usize = 576 << 20;
 /// A buffer is freed if no writer takes it for this long.
 const KEPT_FOR: Duration = Duration::from_secs(3);
-/// A buffer may be longer than its taker needs by this part, since gateways budget only what is needed.
+/// A reused buffer may exceed the requested size by at most `1 / EXCESS_SHARE`, because gateways only budget
+/// for the requested size.
 const EXCESS_SHARE: usize = 8;
 
 static POOL: Mutex<Pool> = Mutex::new(Pool { kept: VecDeque::new(), has_thread: false });
 
 #[derive(Debug, Default)]
 struct Pool {
-    /// With the time when each came, the oldest first.
+    /// The pooled buffers with the times when they were returned, oldest first.
     kept: VecDeque<(Instant, BytesMut)>,
-    /// A thread frees what is not taken. It runs only while there are buffers, and needs no runtime.
+    /// Whether the thread that frees unused buffers is running. The thread only runs while there are buffers,
+    /// and needs no runtime.
     has_thread: bool,
 }
 
-/// A used buffer with room for `bytes`. `None`: the caller allocates one.
+/// Takes a pooled buffer with a capacity of at least `bytes`. If this returns `None`, the caller allocates a
+/// buffer.
 pub(crate) fn take(bytes: usize) -> Option<BytesMut> {
     if bytes < KEPT_BYTES_MIN { None } else { POOL.lock().take(bytes) }
 }
@@ -66,7 +71,8 @@ impl Pool {
         if let Some(at) = self.kept.iter().rposition(|(_, buffer)| fitting.contains(&buffer.capacity())) {
             return self.kept.remove(at).map(|(_, buffer)| buffer);
         }
-        // The new buffer takes the place of others. So the pool does not raise the most that writers hold at once.
+        // Free as many bytes as the caller is about to allocate, so that the pool does not raise the writers'
+        // peak memory use.
         self.shrink_to(self.bytes().saturating_sub(bytes));
         None
     }
@@ -75,7 +81,7 @@ impl Pool {
         self.kept.push_back((now, buffer));
     }
 
-    /// Frees old buffers. Returns how long until the next one is old, if there is one.
+    /// Frees expired buffers. Returns the time until the next buffer expires, or `None` if the pool is empty.
     fn expire(&mut self, now: Instant) -> Option<Duration> {
         self.kept.retain(|&(since, _)| now < since + KEPT_FOR);
         self.kept.front().map(|&(since, _)| since + KEPT_FOR - now)

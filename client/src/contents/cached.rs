@@ -21,26 +21,28 @@ use crate::contents::span_reader::SpanReader;
 use crate::error::{ClientError, Result};
 use crate::{Client, FileReader};
 
-/// Bytes of a span that are warmed or looked for as one, and how many such steps run at a time.
+/// Number of bytes of a span that are warmed or checked in one step. `STEPS_IN_FLIGHT` steps run
+/// concurrently.
 const STEP_BYTES: u32 = 4 << 20;
 const STEPS_IN_FLIGHT: usize = 4;
-/// How long a read that has failed in the cluster still waits for the cache.
+/// How long a read keeps waiting for the cache after the read from the cluster has failed.
 const LAST_CHANCE: Duration = Duration::from_secs(5);
 
 /// How much of a file is in the host's cache.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Cached {
-    /// The bytes that the cache would take. Holes, tiny files and, as a rule, contents on flash are not among them.
+    /// Number of bytes that the cache would accept. This excludes holes, tiny files and, by default, contents
+    /// on flash.
     pub cacheable: u64,
-    /// Those of them that it has.
+    /// Number of cacheable bytes that are in the cache.
     pub cached: u64,
 }
 
-/// # The cache of this host
+/// # The local cache
 impl Client {
-    /// From now on, this client and its clones read from `cache` what it has, and add what they read and write. Only clients with the
-    /// same login share contents. Later calls have no effect.
+    /// Makes this client and its clones read from `cache` where possible, and add what they read and write to
+    /// it. Only clients with the same login share contents. Later calls have no effect.
     pub fn use_cache(&self, cache: &Cache) {
         let partition = self.shared.partition.get_or_init(|| self.partition_in(cache));
         partition.takes_all.store(self.shared.offline.get().is_some(), std::sync::atomic::Ordering::Relaxed);
@@ -57,7 +59,7 @@ impl Client {
         cache.partition(&self.cluster_id().to_string(), &user)
     }
 
-    /// The bytes of a small file, if the cache has all of them and is not late.
+    /// Returns the contents of a small file, if the cache has all of them and responds in time.
     pub(crate) async fn small_from_cache(&self, file: &FileReader) -> Option<Bytes> {
         let partition = self.shared.partition.get()?;
         let is_late = Notify::new();
@@ -78,14 +80,14 @@ impl Client {
         Some(join(pieces))
     }
 
-    /// Offers the cache what was fetched past it, if that is whole cells.
+    /// Offers the cache data that was fetched without going through it, if the data consists of whole cells.
     pub(crate) fn add_to_cache(&self, SpanRange { span, range, .. }: &SpanRange, pieces: &[Bytes]) {
         if let Some(partition) =
             self.shared.partition.get().filter(|partition| partition.may_have(span.storage_class))
             && let Some(cells) = Cells::of(span, range.clone()).filter(|cells| cells.range == *range)
         {
             self.shared.counters.cache_misses.add(1);
-            // A copy, since a piece may keep a whole reply alive.
+            // Copy the data, because a piece may keep a whole reply in memory.
             partition.offer(cells.file(), span.storage_class, range.start, pieces.concat().into());
         }
     }
@@ -96,7 +98,8 @@ impl Client {
 }
 
 impl SpanReader {
-    /// As [`SpanReader::read`], but the cache is asked first. If it is late, the first answer counts (CA-2).
+    /// Like [`SpanReader::read`], but tries the cache first. If the cache is slow, the cluster is read too,
+    /// and the first result wins (CA-2).
     pub async fn read_through_cache(
         &self,
         span: &Arc<StoredSpan>,
@@ -129,7 +132,7 @@ impl SpanReader {
             looked = &mut looking => looked,
             read = uncached => match read {
                 Ok(read) => return Ok(read),
-                // The cluster may be away, and the cache only busy.
+                // The cluster may be offline while the cache is merely busy, so keep waiting for the cache.
                 Err(error) => match tokio::time::timeout(LAST_CHANCE, looking).await {
                     Ok(hit @ Lookup::Hit(_)) => hit,
                     _ => return Err(error),
@@ -157,19 +160,22 @@ impl SpanReader {
     }
 }
 
-/// # The cache of this host
+/// # The local cache
 impl FileReader {
-    /// Finds out how much of a range the cache has, by reading and checking that. The range is cut at the end of the file.
+    /// Returns how much of a range is cached, by reading and verifying the cached data. The range is
+    /// truncated at the end of the file.
     pub fn cached(&self, range: Range<u64>) -> BoxFuture<'_, Result<Cached>> {
         Box::pin(self.visit_cache(range, false))
     }
 
-    /// Reads into the cache what it does not have of a range. One that is larger than the cache pushes its own beginning out.
+    /// Reads the uncached parts of a range into the cache. A range that is larger than the cache evicts its
+    /// own beginning.
     pub fn warm_cache(&self, range: Range<u64>) -> BoxFuture<'_, Result<Cached>> {
         Box::pin(self.visit_cache(range, true))
     }
 
-    /// Removes this file from the cache, also where other versions share its contents. Returns the bytes that this has freed.
+    /// Removes this file from the cache, including contents that it shares with other versions. Returns the
+    /// number of bytes freed.
     pub fn drop_from_cache(&self) -> BoxFuture<'_, Result<u64>> {
         Box::pin(async move {
             let partition = self.resolver().reading.client.partition()?;
@@ -199,7 +205,7 @@ impl FileReader {
                 let is_there = partition.has(cells.clone()).await.map_err(of_cache)?;
                 if fills && !is_there {
                     let reading = SpanReader { file: part.file, ..self.resolver().reading.clone() };
-                    // If the blocks have just moved, the span has another name in the cache.
+                    // If the blocks have just moved, the span has a different key in the cache.
                     let Some(bytes) = reading.read_through_peers(&part.span, cells.range.clone()).await?
                     else {
                         return Ok((part.range.len() as u64, false));
@@ -218,7 +224,7 @@ impl FileReader {
     }
 }
 
-/// Cuts a range into steps that share no cell. A span without blocks has none.
+/// Splits a range into steps that share no cell. A span without blocks has no steps.
 fn steps(SpanRange { file, span, range }: &SpanRange) -> Vec<(SpanRange, Cells)> {
     let mut steps = Vec::new();
     let mut at = range.start;

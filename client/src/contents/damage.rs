@@ -1,6 +1,7 @@
-//! Finds out whether a file has lost data, so that a sync can replace it.
+//! Detects whether a file has lost data, so that a sync can replace it.
 //!
-//! The registry's record only selects the spans to look at. A read of those spans decides, because a report may be out of date or wrong.
+//! The registry's record of damage only selects the spans to check. The result comes from reading those
+//! spans, because a report may be outdated or wrong.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,7 +18,8 @@ use crate::contents::span_reader::{SpanReader, Wanted};
 use crate::error::{ClientError, Result};
 use crate::internal::Internal;
 
-/// Copies do not need the registry, so they wait only briefly for it.
+/// Timeout for requests to the registry. It is short, because copying files does not otherwise need the
+/// registry.
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The damage that the registry has on record.
@@ -37,7 +39,8 @@ pub struct KnownDamage {
 pub enum DamageSearch {
     /// Only the spans that the known damage may have made unreadable.
     Known,
-    /// The check also reads all other spans on disks. Spans in buckets are left out, because a cloud charges for reads.
+    /// All spans on disks, in addition to the suspect spans. Other spans in buckets are skipped, because
+    /// cloud providers charge for reads.
     Thorough,
 }
 
@@ -53,7 +56,7 @@ impl KnownDamage {
         let has_unlisted = |disk: &&pb::BlockServiceInfo| {
             disk.reported_blocks > bad_blocks.range((disk.id, 0)..=(disk.id, u64::MAX)).count() as u64
         };
-        // The map does not have forgotten disks, but the janitor counts the files that needed them.
+        // The map does not list forgotten disks, but the janitor counts the files that needed them.
         let at_risk = map.janitor.as_ref().and_then(|janitor| janitor.at_risk.as_ref());
         KnownDamage {
             present_disks: disks.iter().filter(|disk| !is_lost(disk)).map(|disk| disk.id).collect(),
@@ -108,10 +111,12 @@ impl<'a> Internal<'a> {
         })
     }
 
-    /// Returns whether some bytes of a file are lost. It reads from the disks, not from a cache, and reports the bad blocks that it finds.
+    /// Returns whether some bytes of a file are lost. It reads from the disks, not from a cache, and reports
+    /// the bad blocks that it finds.
     ///
     /// # Errors
-    /// [`ClientError::Unreachable`] if the answer depends on offline disks, and the errors of reading metadata.
+    /// [`ClientError::Unreachable`] if the answer depends on offline disks, and the errors of reading
+    /// metadata.
     pub fn has_lost_data(
         self,
         file: InodeId,
@@ -150,7 +155,7 @@ impl<'a> Internal<'a> {
 async fn read_through(reading: &SpanReader, span: &Arc<StoredSpan>) -> Result<()> {
     for start in (0..span.size).step_by(BATCH_BYTES as usize) {
         let range = start..span.size.min(start + BATCH_BYTES as u32);
-        // A span that has just moved was readable for the janitor.
+        // If the span has just moved, the janitor was able to read it.
         if reading.read(span, Wanted::Bytes(range)).await?.is_none() {
             break;
         }

@@ -1,5 +1,5 @@
-//! A file that is being written: its spans are placed, written and certified, and at last it gets its name
-//! (CL-4, CL-9).
+//! Eden files (files that are still being written). Each span is placed, written and certified, and finally
+//! the file is linked under its name (CL-4, CL-9).
 
 mod flights;
 pub(crate) mod parked;
@@ -33,7 +33,7 @@ use crate::types::Unfinished;
 use crate::types::{Death, MoreAttributes, NewAttributes, Published, Replace};
 use crate::{Client, Directory};
 
-/// A span cut and coded, not yet placed.
+/// A span that has been encoded but not yet placed.
 #[derive(Debug)]
 pub(crate) struct Prepared {
     size: u32,
@@ -48,7 +48,7 @@ enum Form {
     Blocks { encoded: Encoded, storage_class: u8 },
 }
 
-/// Buffers whose spans are done: new ones would have to be cleared by the kernel, page by page.
+/// Reusable buffers from finished spans. New buffers would have to be zeroed by the kernel, page by page.
 #[derive(Debug, Default)]
 pub(crate) struct Spare {
     pub data: Vec<BytesMut>,
@@ -62,8 +62,8 @@ impl Drop for Spare {
 }
 
 impl Prepared {
-    /// Cuts and codes a span as the policies say. This takes computing time, so a long span must not be coded
-    /// on an async thread.
+    /// Splits and encodes a span according to the policies. This is CPU-intensive, so a long span must not be
+    /// encoded on an async thread.
     pub fn new(span: BytesMut, rules: &Rules, spare: &mut Spare) -> Result<Prepared> {
         if is_zero(&span) {
             let prepared = Prepared::zeros(span.len());
@@ -101,7 +101,8 @@ impl Prepared {
         Ok(Prepared { size: encoded.size, crc: encoded.crc, body: Form::Blocks { encoded, storage_class } })
     }
 
-    /// What the shard is asked to place at `offset`, and the blocks in it. `failed`: services that could not be written to.
+    /// Builds the description of the span that the shard is asked to place at `offset`, and also returns its
+    /// blocks. `failed` contains the block services to which writes have failed.
     pub fn describe(
         &self,
         offset: u64,
@@ -114,7 +115,7 @@ impl Prepared {
             Form::Inline(bytes) => (new_span::Body::Inline(bytes.clone()), None),
             Form::Blocks { encoded, storage_class } => {
                 let mut blocks = encoded.new_blocks(*storage_class, Vec::new());
-                // The shard decides whether a fitted span can do without the silent hosts.
+                // The shard decides whether a fitted span can avoid the unresponsive hosts.
                 let needed = if blocks.fitting.is_some() { 0 } else { blocks.blocks.len() };
                 blocks.avoid = shared.avoided(*storage_class, needed, failed);
                 blocks.busy = shared.busy_disks(encoded.layout);
@@ -130,7 +131,7 @@ impl Prepared {
         Crc::new(self.crc, self.size.into())
     }
 
-    /// What must be written; `None` for a span without blocks.
+    /// Returns the encoded blocks to write, or `None` for a span without blocks.
     pub fn into_encoded(self) -> Option<Encoded> {
         match self.body {
             Form::Blocks { encoded, .. } => Some(encoded),
@@ -139,37 +140,41 @@ impl Prepared {
     }
 }
 
-/// A file that is being written, with the client that writes it and the directory that it is for.
+/// A file that is being written, with its client and its target directory.
 #[derive(Debug)]
 pub(crate) struct EdenFile {
     client: Client,
     pub directory: InodeId,
-    /// The path, for people.
+    /// The file's path, for use in messages.
     what: Arc<str>,
     attributes: NewAttributes,
     pub more: More,
-    /// Extended attributes that were not known when it began.
+    /// Extended attributes that were not yet known when the file was started.
     pub late_xattrs: Vec<pb::ExtendedAttribute>,
-    /// Of a file with pieces: its size and CRC, and the pieces that go with its name.
+    /// For a file with pieces: the file's size and CRC, and the pieces that are sent with the request that
+    /// links it.
     pub last_pieces: Option<(Crc, pb::NewPieces)>,
-    /// It begins with all of the version that it replaces.
+    /// Whether the file starts with the entire contents of the version that it replaces.
     pub appends: bool,
-    /// As in [`pb::LinkEden`].
+    /// Whether the file is part of an upload, as in [`pb::LinkEden`].
     pub is_of_upload: bool,
-    /// It begins even if its directory has been removed.
+    /// Whether the file may be started even if its directory has been removed.
     pub may_move: bool,
-    /// Size and CRC of the spans placed.
+    /// The total size and CRC of the spans placed so far.
     sum: Crc,
     avoid: BTreeSet<u64>,
     spills: bool,
-    /// Before `begun`: what is being written ends before the file is given up.
+    /// The spans in flight. Declared before `begun`, so that on drop the writes stop before the file is
+    /// abandoned.
     flights: VecDeque<Flight>,
     pub overlap: Overlap,
-    /// Of the last span, whose blocks are written, while no request with it was accepted.
+    /// The certification of the last span. Set from when its blocks are written until a request that carries
+    /// it is accepted.
     certify: Option<pb::CertifySpan>,
-    /// The file may have its name: a request for it was not answered.
+    /// Whether the file may already be linked, because a link request got no reply.
     may_be_linked: bool,
-    /// Reserved places whose LinkEden has not brought a name. It may still have been accepted.
+    /// An attempt to link the file with reserved places that has not been confirmed. Its `LinkEden` may still
+    /// have been accepted.
     attempt: Option<reserved::Attempt>,
     pub fence: Option<Fence>,
     pub new_version: Option<pb::NewVersion>,
@@ -221,12 +226,12 @@ impl EdenFile {
         self.sum.length
     }
 
-    /// Their CRC.
+    /// Returns the size and CRC of the spans placed so far.
     pub fn sum(&self) -> Crc {
         self.sum
     }
 
-    /// The size and CRC with which it is published.
+    /// Returns the size and CRC with which the file is published.
     fn contents(&self) -> Crc {
         self.last_pieces.as_ref().map_or(self.sum, |(sum, _)| *sum)
     }
@@ -236,7 +241,7 @@ impl EdenFile {
         self.begun.is_some()
     }
 
-    /// Its inode, and what its shard has of it.
+    /// Returns the file's inode, and the file's state on its shard.
     pub async fn stat(&self) -> Result<(InodeId, pb::StatEdenReply)> {
         let &(file, cookie, _) = self.begun.as_ref().ok_or_else(without_spans)?;
         let told = self.client.shared.shard_read(file.shard(), pb::StatEden { file: file.0, cookie }).await?;
@@ -272,7 +277,7 @@ impl EdenFile {
         Ok(reply)
     }
 
-    /// Begins the file on the cluster if no span has done so, because nothing was written.
+    /// Creates the file on the cluster if that has not happened yet because nothing was written.
     pub async fn begin_if_empty(&mut self) -> Result<()> {
         if self.begun.is_none() {
             self.begin(None, Vec::new()).await?;
@@ -280,7 +285,8 @@ impl EdenFile {
         Ok(())
     }
 
-    /// Begins the file on the cluster, if it has not begun. From now on it stays there when this is dropped.
+    /// Creates the file on the cluster if necessary, and detaches it, so that it stays there when this value
+    /// is dropped.
     pub async fn leave(&mut self) -> Result<Unfinished> {
         self.begin_if_empty().await?;
         let (file, cookie, begun) = self.begun.as_mut().ok_or_else(without_spans)?;
@@ -288,13 +294,14 @@ impl EdenFile {
         Ok(Unfinished { file: *file, cookie: *cookie })
     }
 
-    /// Continues a file that another writer has left. Returns the span that one was writing, if it is not certified.
+    /// Resumes a file that another writer left unfinished. Returns the span that the other writer was
+    /// writing, if that span is not certified.
     pub async fn resume(&mut self, unfinished: Unfinished) -> Result<Option<InProgress>> {
         let Unfinished { file, cookie } = unfinished;
         if file.shard() != self.directory.shard() {
             return Err(ClientError::Invalid(format!("{}: {file} was begun elsewhere", self.what)));
         }
-        // This also pushes its deadline out.
+        // The request below also extends the file's deadline.
         let asked = self.client.shared.elapsed();
         let begun = Unpublished::again(&self.client.shared, file, cookie, asked)?;
         self.begun = Some((file, cookie, begun));
@@ -313,20 +320,20 @@ impl EdenFile {
         }
     }
 
-    /// Writes the blocks of the span in progress again, because their proofs were lost with the previous writer. `span` is what the
-    /// source has now.
+    /// Rewrites the blocks of the span in progress, because their proofs were lost with the previous writer.
+    /// `span` contains the source's current data.
     pub fn write_again(&mut self, span: Prepared, in_progress: &InProgress) -> Result<()> {
         if span.sum() != in_progress.sum {
             return Err(changed(&self.what));
         }
         let (_, new_blocks) = span.describe(self.sum.length, &self.client.shared, &self.avoid, self.spills);
-        // Every block must have the CRC it was placed with, too.
+        // Each block must also still have the CRC that it was placed with.
         let machine = new_blocks.map(|new_blocks| WriteSpan::new(&new_blocks, &in_progress.blocks));
         let machine = machine.transpose().map_err(|_| changed(&self.what))?;
         self.write(span, machine, None)
     }
 
-    /// Waits for the blocks of all spans.
+    /// Waits until the blocks of all spans are written.
     pub async fn settle_last(&mut self) -> Result<()> {
         if let Some(certify) = self.settle(&mut Spare::default()).await? {
             self.certify = Some(certify);
@@ -334,7 +341,7 @@ impl EdenFile {
         Ok(())
     }
 
-    /// The operation that certifies the last span and gives the file its name.
+    /// Builds the operation that certifies the last span and gives the file its name.
     async fn linking(&mut self, name: &Bytes, replace: Replace, expected: u64) -> Result<pb::LinkEden> {
         self.begin_if_empty().await?;
         self.settle_last().await?;
@@ -343,7 +350,7 @@ impl EdenFile {
         Ok(pb::LinkEden { file: file.0, cookie, certify, ..self.naming(name, replace, expected) })
     }
 
-    /// What LinkEden says of the name and of the whole file.
+    /// Builds the fields of `LinkEden` that describe the name and the whole file.
     fn naming(&self, name: &Bytes, replace: Replace, expected: u64) -> pb::LinkEden {
         pb::LinkEden {
             new_version: self.new_version,
@@ -361,8 +368,8 @@ impl EdenFile {
         }
     }
 
-    /// Certifies the last span and gives the file its name, in one request. `expected`: what the name must lead to; 0: whatever.
-    /// After an error it can be asked again.
+    /// Certifies the last span and gives the file its name, in one request. `expected` is the inode that the
+    /// name must currently point to, or 0 for any. The call can be retried after an error.
     pub async fn link(&mut self, name: &Bytes, replace: Replace, expected: u64) -> Result<Published> {
         let op = write_op::Op::LinkEden(self.linking(name, replace, expected).await?);
         let &(file, ..) = self.begun.as_ref().ok_or_else(without_spans)?;
@@ -372,7 +379,7 @@ impl EdenFile {
             Ok((reply, _)) if InodeId(reply.inode) == file => Some(reply),
             Ok(_) => return Err(ClientError::other_reply("link")),
             Err(error) => {
-                // The request before this one may have been accepted, and its answer was lost.
+                // An earlier request may have been accepted even though its reply was lost.
                 if !may_be_linked || if_found(self.client.stat_inode(file).await)?.is_none() {
                     self.may_be_linked = false;
                     return Err(error);
@@ -395,7 +402,8 @@ impl EdenFile {
         })
     }
 
-    /// Gives the file a name that is deleted in the same request, so no reader sees it. It can be read by its inode, and undeleted.
+    /// Links the file under a name and deletes that name in the same request, so that no reader sees it. The
+    /// file can be read by its inode, and undeleted.
     pub async fn bury(&mut self, name: &Bytes) -> Result<Death> {
         let link = write_op::Op::LinkEden(self.linking(name, Replace::Refuse, 0).await?);
         let &(file, ..) = self.begun.as_ref().ok_or_else(without_spans)?;
@@ -415,7 +423,7 @@ impl EdenFile {
         self.has_name(file);
         let died_at = match done_at(unlinked, &self.what) {
             Ok(died_at) => died_at,
-            // The name was refused at first, and given when it was asked for again.
+            // The link was rejected at first and only succeeded on a retry, so the unlink has to be repeated.
             Err(_) => done_at(self.client.shared.write_one(self.directory, unlink).await?, &self.what)?,
         };
         Ok(Death {
@@ -428,15 +436,15 @@ impl EdenFile {
         })
     }
 
-    /// The file is not in writing any more.
+    /// Records that the file is published, and is no longer being written.
     fn has_name(&mut self, file: InodeId) {
         if let Some((.., mut begun)) = self.begun.take() {
             begun.published(file);
         }
     }
 
-    /// Certifies the last span and replaces the contents of a published file by all of them. Returns the
-    /// number of bytes.
+    /// Certifies the last span, and replaces the contents of a published file with this file's spans. Returns
+    /// the number of bytes.
     pub async fn replace(mut self, published: InodeId) -> Result<u64> {
         self.begin_if_empty().await?;
         let certify = self.settle(&mut Spare::default()).await?;
@@ -444,7 +452,7 @@ impl EdenFile {
         let swap = pb::SwapContents { file: published.0, eden: eden.0, cookie, certify };
         let result = self.client.shared.write_one(self.directory, write_op::Op::SwapContents(swap)).await?;
         by_path::done(result, &format_args!("inode {published}"))?;
-        // What it holds now is garbage already.
+        // The contents that the eden file holds after the swap are already garbage.
         begun.published(eden);
         Ok(self.sum.length)
     }
@@ -468,7 +476,7 @@ impl EdenFile {
         Ok(())
     }
 
-    /// Gives the file up. Dropping it does so too, in the background.
+    /// Abandons the file. Dropping the value also abandons it, in the background.
     pub async fn abandon(self) {
         for flight in self.flights {
             flight.give_up().await;
@@ -483,13 +491,13 @@ impl EdenFile {
 }
 
 impl Directory {
-    /// The policy `spill`.
+    /// Returns the value of the `spill` policy.
     pub(crate) fn spills(&self) -> bool {
         pb::Tiers::of(&self.policies).spill()
     }
 }
 
-/// A writer cannot continue from another source.
+/// Returns the error for a writer that cannot resume because its source has changed.
 pub(crate) fn changed(what: &str) -> ClientError {
     ClientError::refused(Refusal::Changed, "the source has changed since the transfer began", what)
 }

@@ -1,4 +1,4 @@
-//! Reads a file and reports how: which hosts were asked for what, and how long each took.
+//! Reads a file and traces the read: which requests went to which hosts, and how long each took.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -14,37 +14,38 @@ use crate::contents::span_reader::{FetchTold, Listener};
 use crate::error::{ClientError, Result};
 use crate::types::{Metadata, Span};
 
-/// How a read went.
+/// A trace of one read.
 #[derive(Debug, Clone)]
 pub struct Explanation {
     pub metadata: Metadata,
     /// The requests that found and opened the file.
     pub resolved: Vec<Hop>,
     pub resolve_took: Duration,
-    /// The requests that found the rest of its spans.
+    /// The requests that fetched the file's remaining spans.
     pub mapped: Vec<Hop>,
-    /// The spans that the range touches. Those of a file with [pieces](Client::pieces) may belong to its lenders, and have their offsets there.
+    /// The spans that overlap the range. In a file with [pieces](Client::pieces), a span may belong to a
+    /// lender, and its offset is then relative to that lender.
     pub spans: Vec<Span>,
-    /// The fetches, in the order in which they ended.
+    /// The block fetches, in order of completion.
     pub fetches: Vec<FetchTold>,
-    /// Bytes that were read. If a span failed, only the bytes before it.
+    /// Number of bytes read. If a span failed, only the bytes before that span count.
     pub bytes: u64,
     pub read_took: Duration,
-    /// Whether the CRC of the whole file was right; `None` if not all of it was read.
+    /// Whether the CRC of the whole file matched. `None` if only part of the file was read.
     pub crc_right: Option<bool>,
     /// The error that ended the read early.
     pub failed: Option<ClientError>,
-    /// The cluster map, which says where the block services are.
+    /// The cluster map, which gives the locations of the block services.
     pub map: pb::ClusterMapReply,
 }
 
 /// # Explaining a read
 impl Client {
-    /// Reads up to `length` bytes of a file from `offset`, and reports how that went. If the read fails, the
-    /// report covers the part before the failure. The host's cache is left out.
+    /// Reads up to `length` bytes of a file from `offset`, and returns a trace of the read. If the read
+    /// fails, the trace covers the part before the failure. The host's cache is bypassed.
     ///
     /// # Errors
-    /// Only if the file or its spans cannot be looked up.
+    /// Fails only if the file or its spans cannot be looked up.
     pub async fn explain(&self, path: impl AsRef<[u8]>, offset: u64, length: u64) -> Result<Explanation> {
         let map = self.cluster_map().await?;
         let began = Instant::now();
@@ -90,8 +91,8 @@ impl Client {
     }
 }
 
-/// The spans that a range touches, and the steps in which it is read. In a file without pieces no step crosses the end of a span, so the
-/// report covers every byte before a span that cannot be read.
+/// Returns the spans that overlap a range, and the steps in which to read the range. In a file without
+/// pieces, no step crosses the end of a span, so the report covers every byte before an unreadable span.
 async fn spans_and_steps(resolver: &Resolver, range: Range<u64>) -> Result<(Vec<Span>, Vec<Range<u64>>)> {
     if resolver.has_pieces().await? {
         let spans = resolver.spans(range.clone()).await?;

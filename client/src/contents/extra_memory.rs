@@ -1,18 +1,19 @@
-//! The memory with which readers and writers of this process keep a wide cluster busy (ADR 0087). None of them waits for it.
+//! A process-wide budget of extra memory that readers and writers use to keep a wide cluster busy (ADR 0087).
+//! They never wait for this memory.
 
 use std::sync::LazyLock;
 
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-/// It is this part of the host's memory …
+/// The budget is `1 / HOST_SHARE` of the host's memory, up to `BYTES_MAX`.
 const HOST_SHARE: u64 = 16;
-/// … and at most what one reader of the widest cluster can use.
+/// Upper limit of the budget, which is the most that one reader of the widest cluster can use.
 const BYTES_MAX: u64 = 1 << 30;
 
 static BYTES: LazyLock<u64> = LazyLock::new(|| BYTES_MAX.min(eggs_wire::memory::of_host() / HOST_SHARE));
 static FREE: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(*BYTES as usize));
 
-/// A part of that memory, until it is dropped.
+/// A reservation from the budget, which is released on drop.
 pub(crate) type ExtraMemory = SemaphorePermit<'static>;
 
 pub(crate) fn take(bytes: u64) -> Option<ExtraMemory> {
@@ -20,7 +21,8 @@ pub(crate) fn take(bytes: u64) -> Option<ExtraMemory> {
 }
 
 impl crate::internal::Internal<'_> {
-    /// How far one reader must fetch ahead to keep the cluster busy, as far as this host has the memory.
+    /// Returns how far one reader must fetch ahead to keep the cluster busy, limited by this host's memory
+    /// budget.
     pub fn wide_ahead_bytes(self) -> u64 {
         self.0.shared.map_at_hand().width.ahead_bytes().min(*BYTES)
     }

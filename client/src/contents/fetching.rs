@@ -1,4 +1,5 @@
-//! A fetch that is under way: its place in the queue of its host, and how it is getting on. [`eggs_client_core::pace`] judges that.
+//! Tracks a fetch in progress: its position in its host's queue, and its progress. [`eggs_client_core::pace`]
+//! evaluates the progress.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -18,7 +19,7 @@ use crate::connection::shared::Shared;
 pub(crate) struct Fetching {
     pub fetch: Fetch,
     pub map: Arc<Map>,
-    /// While this is set, it is given up. Afterwards it begins again.
+    /// While this flag is set, the fetch is cancelled. The fetch restarts when the flag is cleared.
     pub is_paused: watch::Sender<bool>,
     began: Mark,
     state: Mutex<State>,
@@ -27,13 +28,13 @@ pub(crate) struct Fetching {
 #[derive(Debug, Clone, Copy, Default)]
 struct State {
     done: u64,
-    /// These two are `None` while it waits in the queue.
+    /// When the fetch was sent. This field and `last_progress` are `None` while the fetch waits in the queue.
     sent_at: Option<Instant>,
     last_progress: Option<Mark>,
     ended: Option<Mark>,
 }
 
-/// The connection to a host at one instant.
+/// The traffic counters of the connection to a host at one instant.
 #[derive(Debug, Clone, Copy)]
 struct Mark {
     at: Instant,
@@ -51,7 +52,7 @@ impl Mark {
     }
 }
 
-/// The fetch leaves the queue when this is dropped.
+/// A guard that removes the fetch from its host's queue on drop.
 pub(crate) struct Turn<'a> {
     shared: &'a Shared,
     fetching: &'a Fetching,
@@ -84,7 +85,8 @@ impl Fetching {
         self.map.service(self.fetch.service)
     }
 
-    /// Waits until it may be sent. A bucket needs many requests at a time, so those never wait.
+    /// Waits until the fetch may be sent. Fetches from a bucket never wait, because a bucket needs many
+    /// concurrent requests.
     pub async fn turn<'a>(&'a self, shared: &'a Shared) -> Turn<'a> {
         let Fetch { service, length, .. } = self.fetch;
         let (waker, woken) = oneshot::channel();
@@ -107,7 +109,7 @@ impl Fetching {
         state.last_progress = Some(Mark::now(self.peer()));
     }
 
-    /// The time since it was sent, or until it has ended.
+    /// Returns the time from sending the fetch until its end, or until now if it is still running.
     pub fn took(&self) -> Duration {
         let State { sent_at, ended, .. } = *self.state.lock();
         sent_at.map_or(Duration::ZERO, |sent_at| ended.map_or_else(Instant::now, |end| end.at) - sent_at)
@@ -124,7 +126,7 @@ impl Fetching {
         Transfer { length: self.fetch.length.into(), done, took: end.at - self.began.at, host_bytes }
     }
 
-    /// `None` while it waits in the queue.
+    /// Describes the wait since the fetch last made progress. Returns `None` while the fetch is in the queue.
     pub fn wait(&self) -> Option<Wait> {
         let since = self.state.lock().last_progress?;
         let now = Mark::now(self.peer());
@@ -136,9 +138,10 @@ impl Fetching {
         })
     }
 
-    /// Ends when the fetch has stalled for `patience`.
+    /// Completes once the fetch has been stalled for `patience`.
     pub async fn stalls(&self, patience: Duration) {
-        /// A trickle of other answers must not keep a hung fetch alive.
+        /// Maximum wait without progress, as a multiple of `patience`. A trickle of other replies must not
+        /// keep a hung fetch alive.
         const LONGEST_FACTOR: u32 = 6;
         let mut stalled = Duration::ZERO;
         while stalled < patience {

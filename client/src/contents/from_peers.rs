@@ -1,4 +1,5 @@
-//! Reads through the caches of other hosts. Whatever goes wrong there, the read goes on with the origin (CA-2).
+//! Reads through the caches of other hosts. After any failure there, the read falls back to the origin
+//! (CA-2).
 
 use std::ops::Range;
 use std::pin::pin;
@@ -24,7 +25,7 @@ use crate::contents::span_reader::{SpanReader, Wanted};
 use crate::error::Result;
 use crate::{Client, FileReader};
 
-/// Pieces of a file that are looked for or warmed at a time.
+/// Number of a file's pieces that are checked or warmed concurrently.
 const LOOKS_IN_FLIGHT: usize = 8;
 
 /// A cache that a host serves to its peers.
@@ -33,18 +34,18 @@ const LOOKS_IN_FLIGHT: usize = 8;
 pub struct Peer {
     pub host: String,
     pub address: String,
-    /// What it may keep for peers, and what it has.
+    /// The capacity of the cache for peers. `used_bytes` is its current size.
     pub capacity_bytes: u64,
     pub used_bytes: u64,
 }
 
-/// The part of a file whose home is one peer.
+/// The part of a file that one peer is responsible for caching (as its home).
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct AtPeer {
     pub peer: Peer,
     pub bytes: u64,
-    /// Those of them that it has.
+    /// How many of `bytes` the peer has cached.
     pub cached: u64,
 }
 
@@ -54,22 +55,22 @@ impl From<pb::PeerCache> for Peer {
     }
 }
 
-/// # The caches of other hosts
+/// # Peer caches
 impl Client {
-    /// From now on, this client and its clones read contents that are not on flash through the caches that hosts with the same login serve,
-    /// if there are any. Later calls have no effect.
+    /// Makes this client and its clones read contents that are not on flash through the caches served by
+    /// hosts with the same login, if there are any. Later calls have no effect.
     pub fn use_peers(&self, settings: PeerSettings) {
         let _ = self.shared.caches.settings.set(settings);
     }
 
-    /// Those caches, by address.
+    /// Lists the caches served by hosts with this client's login, sorted by address.
     pub async fn peers(&self) -> Result<Vec<Peer>> {
         let listed = self.shared.list_caches(pb::ListCaches::default(), self.options().timeout).await?;
         Ok(listed.caches.into_iter().map(Peer::from).collect())
     }
 }
 
-/// Bytes that a source has under way.
+/// A guard that counts bytes as in flight from a source.
 struct InFlight<'a> {
     shared: &'a Shared,
     source: Source,
@@ -95,7 +96,7 @@ impl Drop for InFlight<'_> {
 }
 
 impl SpanReader {
-    /// As [`SpanReader::read`], through the peers if there are any.
+    /// Like [`SpanReader::read`], but reads through the peers if there are any.
     pub async fn read_through_peers(
         &self,
         span: &Arc<StoredSpan>,
@@ -191,7 +192,8 @@ fn request(file: InodeId, span: &StoredSpan, range: &Range<u32>, action: pb::Pie
     pb::ReadPiece { file: file.0, span: Some(span.to_wire()), offset, length, action: action.into() }
 }
 
-/// The unchecked answer of a home. `None`: it has failed.
+/// Requests a piece from its home peer, and returns the unverified bytes. Returns `None` if the request
+/// fails.
 async fn ask(
     channel: Channel,
     request: pb::ReadPiece,
@@ -217,9 +219,10 @@ async fn ask(
     }
 }
 
-/// # The caches of other hosts
+/// # Peer caches
 impl FileReader {
-    /// Asks every peer how much it has of the pieces whose home it is. With `warm`, the peers fetch what they lack.
+    /// Asks each peer how much it has cached of the pieces that it is responsible for. If `warm` is set, the
+    /// peers fetch the missing pieces.
     pub fn at_peers(&self, warm: bool) -> BoxFuture<'_, Result<Vec<AtPeer>>> {
         Box::pin(async move {
             let shared = &self.resolver().reading.client.shared;

@@ -1,4 +1,5 @@
-//! Makes hard links (ADR 0044). Walks and listings pass through them, so the rest of the library sees only versions.
+//! Creates hard links (ADR 0044). Walks and listings resolve the links, so the rest of the library sees only
+//! versions.
 
 use bytes::Bytes;
 use eggs_client_core::holds::Urgency;
@@ -15,18 +16,19 @@ use crate::names::walk::Want;
 use crate::types::{CreateOptions, Made, Metadata, MoreAttributes, NewAttributes, Replace};
 use crate::{Client, Directory};
 
-/// How often a file may be saved between its look-up and its first link.
+/// Maximum number of attempts, in case the file is saved again between its lookup and its first link.
 const TRIES: usize = 16;
 
 /// # Hard links
 impl Client {
-    /// Gives a file another name, which must be free. A symbolic link at the end of `original` is not followed.
+    /// Gives a file an additional name, which must not exist yet. A symbolic link at the end of `original` is
+    /// not followed.
     ///
-    /// All names have the same attributes, and the same contents when programs write the file in a mount. A new file that replaces one of
-    /// the names leaves the others as they are.
+    /// All names have the same attributes, and the same contents when programs write the file in a mount. A
+    /// new file that replaces one of the names does not affect the other names.
     ///
     /// # Errors
-    /// `Other`: the policy `share` is off in one of the two directories.
+    /// `Other` if the `share` policy is off in either directory.
     pub async fn hard_link(&self, original: impl AsRef<[u8]>, link: impl AsRef<[u8]>) -> Result<()> {
         let (directory, name) = self.parent_of(original.as_ref()).await?;
         self.make(link).hard_link(&directory, name).await.map(drop)
@@ -35,13 +37,14 @@ impl Client {
 
 /// # Hard links
 impl Directory {
-    /// Whether files here may get hard links. Programs of 0.2.0 cannot read such files, so this needs the policy `share`.
+    /// Returns whether files in this directory may get hard links. This requires the `share` policy, because
+    /// version 0.2.0 cannot read such files.
     pub fn allows_hard_links(&self) -> bool {
         self.inode.is_anchor() || policy::shares(&self.policies)
     }
 
-    /// What [`NewEntry::hard_link`](crate::NewEntry::hard_link) does. With `known`, the name must lead to that version, or to another
-    /// one with that identity. Returns the link.
+    /// Implements [`NewEntry::hard_link`](crate::NewEntry::hard_link), and returns the link. If `known` is
+    /// given, the name must point to that version, or to another version with the same identity.
     #[doc(hidden)]
     pub fn link_to<'a>(
         &'a self,
@@ -85,8 +88,9 @@ impl Directory {
         })
     }
 
-    /// Gives the file `version` a free name if that can be left to the queue of a held directory, which needs
-    /// [`Durable::AtSync`](crate::Durable::AtSync). Returns the time of the change. `None`: nothing was done.
+    /// Queues a hard link from an unused name to the file `version` in a held directory, which requires
+    /// [`Durable::AtSync`](crate::Durable::AtSync). Returns the time of the change, or `None` if the link
+    /// could not be queued and nothing was done.
     ///
     /// If the old name is removed next, the cluster sees only a move.
     #[doc(hidden)]
@@ -113,7 +117,7 @@ impl Directory {
         });
         let queued = shared.queue(version.shard(), &op, Urgency::Deferred, shared.deadline()).await?;
         match queued {
-            // A caller that has waited for a late queue gets the shard's own result.
+            // A caller that had to wait for a delayed queue gets the shard's own result.
             Some(pb::WriteResult { result: Some(write_result::Result::HardLink(_)), time }) => {
                 Ok(Some(Time(time)))
             }
@@ -121,8 +125,8 @@ impl Directory {
         }
     }
 
-    /// A version that can be linked. The first link changes name and inode in one write, so a file that was moved here from another
-    /// shard is saved once more, which shares its contents.
+    /// Returns a version of the file that can be linked. The first link changes the name and the inode in one
+    /// write, so a file that was moved here from another shard is first saved again, sharing its contents.
     async fn linkable(&self, name: &Bytes, found: Metadata) -> Result<InodeId> {
         if found.is_directory() {
             return Err(ClientError::of(ShardError::IsDirectory, self.what(name)));
@@ -154,7 +158,7 @@ impl Directory {
         Ok(InodeId(link_reply(result, &self.what(name))?.0.inode))
     }
 
-    /// Has the file's shard make a link, and brings that here if this directory is on another shard.
+    /// Creates a link on the file's shard, and moves the link here if this directory is on another shard.
     async fn add_link(&self, op: pb::HardLink, what: &str) -> Result<Made> {
         let shared = &self.client.shared;
         let result = shared.write_one(InodeId(op.file), write_op::Op::HardLink(op.clone())).await?;
@@ -178,7 +182,7 @@ impl Directory {
             shared.transact(undelete, what)
         };
         let mut named = name_it(op.new_name.clone()).await;
-        // Only a rename replaces a file in one step.
+        // Use a temporary name, because only a rename can replace a file atomically.
         if op.replace() == pb::Replace::File && named.as_ref().is_err_and(ClientError::is_exists) {
             let temporary = Bytes::from(format!(".eggs-link-{:x}", link.0));
             named = name_it(temporary.clone()).await;
@@ -190,14 +194,16 @@ impl Directory {
                 return Ok(Made { inode: link, at: moved?.at });
             }
         }
-        // Without an answer the link may still get its name.
+        // Mark the link as unnamed only after a definite rejection. Without a reply, the link may still get
+        // its name.
         if named.as_ref().is_err_and(|error| error.refusal().is_some_and(|kind| kind != Refusal::Busy)) {
             shared.mark_links(self.inode.shard(), vec![mark(link.0, false, result.time)]).await;
         }
         Ok(Made { inode: link, at: Some(Time(named?.created_at)) })
     }
 
-    /// The link through which a name leads to `version`. Conditions on that name must name the link.
+    /// Returns the link through which a name points to `version`. Conditional operations on that name must
+    /// specify the link.
     pub(crate) async fn link_of(&self, name: &[u8], version: InodeId) -> Result<Option<InodeId>> {
         let walked = self
             .client

@@ -1,4 +1,5 @@
-//! The other end of `from_peers`: answers for the pieces whose home this host is. It fetches each once for all who wait, and asks no peer.
+//! The server side of `from_peers`, which serves the pieces that this host is responsible for caching (as
+//! their home). Each piece is fetched once for all waiting requests, and never from another peer.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -22,18 +23,19 @@ use crate::contents::reader::join;
 use crate::contents::span_reader::{SpanReader, Wanted};
 use crate::error::Result;
 
-/// Pieces that are being fetched or stored, and requests that are being answered. Each has 4 MiB as a rule.
+/// Maximum number of pieces being fetched or stored. `ANSWERS_MAX` limits the requests being served. Each
+/// piece or request typically holds 4 MiB.
 const FETCHES_MAX: usize = 32;
 const ANSWERS_MAX: usize = 128;
-/// How long a piece stays in memory for a disk that does not take it, or for a reader that does not.
+/// Maximum time that a piece stays in memory waiting for a slow disk or a slow reader.
 const HOLD_MAX: Duration = Duration::from_secs(10);
-/// A look that is late is given up after this time.
+/// How long to keep waiting for a cache lookup that is already late.
 const LOOK_MAX: Duration = Duration::from_millis(200);
 
-/// The bytes of a piece once they have come. The sender is dropped if they do not.
+/// Receives the bytes of a piece once they have been fetched. The sender is dropped if the fetch fails.
 type Fetching = watch::Receiver<Option<Bytes>>;
 
-/// What `eggsctl cache serve` does for peers, without the port.
+/// The peer cache server of `eggsctl cache serve`, without the network listener.
 #[derive(Debug, Clone)]
 pub struct Home(Arc<Inner>);
 
@@ -47,7 +49,7 @@ struct Inner {
 }
 
 impl Home {
-    /// `cache` keeps what is fetched for peers.
+    /// Creates a server that stores the pieces it fetches for peers in `cache`.
     pub fn new(client: &Client, cache: &Cache) -> Home {
         let fetches = Semaphore::new(FETCHES_MAX);
         let answers = Semaphore::new(ANSWERS_MAX);
@@ -55,7 +57,8 @@ impl Home {
         Home(Arc::new(Inner { client, partition, fetching: Mutex::default(), fetches, answers }))
     }
 
-    /// Sends a heartbeat of a cache, if there is one. Returns the caches of this login, and their secret.
+    /// Sends a heartbeat for the cache in `register`, if one is given. Returns the caches of this login, and
+    /// their shared secret.
     pub async fn register(
         client: &Client,
         register: Option<pb::PeerCache>,
@@ -65,7 +68,7 @@ impl Home {
         client.shared.list_caches(op, HEARTBEAT_INTERVAL).await
     }
 
-    /// Of the cache for peers. `None`: its directory fails.
+    /// Returns the usage of the cache for peers, or `None` if its directory cannot be read.
     pub async fn usage(&self) -> Option<CacheUsage> {
         self.0.partition.usage().await.ok()
     }
@@ -132,7 +135,7 @@ impl Home {
         bytes.filter(|bytes| within.end <= bytes.len()).map(|bytes| bytes.slice(within)).ok_or(BlockError::Io)
     }
 
-    /// Asks the cache for peers, and then that of this host's own programs.
+    /// Looks up cells in the cache for peers, and then in the cache of this host's own programs.
     async fn look(&self, cells: &Cells, class: u8) -> Option<Bytes> {
         for partition in [&self.0.partition].into_iter().chain(self.0.client.shared.partition.get()) {
             let is_late = Notify::new();

@@ -1,4 +1,4 @@
-//! Reads and writes contents of files of this host, with holes for long zeros.
+//! Reads and writes local files, using holes for long runs of zeros.
 
 use std::fs::File;
 use std::io::{IoSlice, Read as _, Seek as _, SeekFrom, Write as _};
@@ -10,23 +10,23 @@ use eggs_client_core::encode::is_zero;
 
 use crate::error::{ClientError, Result};
 
-/// Bytes read from a file at once.
+/// Number of bytes per read from a local file.
 const READ_BYTES: usize = 1 << 20;
-/// Zeros as long as this become a hole where a file ends.
+/// Length of a run of zeros that becomes a hole when it is written at the end of a file.
 const HOLE_BYTES: usize = 64 << 10;
-/// Parts that are summed and then written: together they are still in the cache of the processor.
+/// Number of parts that are checksummed and then written together, small enough to stay in the CPU cache.
 const PARTS_AT_ONCE: usize = (512 << 10) / HOLE_BYTES;
 
 /// The result of [`read_span`].
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Found {
     Bytes,
-    /// Nothing but a hole as long as a span, which was skipped.
+    /// The whole span was a hole, and was skipped.
     Hole,
 }
 
-/// Fills `span`, of which the first `filled` bytes are there, up to `size` bytes or the end of the file. What else it holds is
-/// overwritten.
+/// Reads into `span` until it has `size` bytes or the file ends. The first `filled` bytes are kept, and the
+/// rest of the buffer is overwritten.
 pub(crate) fn read_span(
     file: &mut File,
     span: &mut BytesMut,
@@ -52,7 +52,8 @@ pub(crate) fn read_span(
     Ok(Found::Bytes)
 }
 
-/// A hole as long as a span is not read: it may be a thousand times as long as all there is beside it.
+/// Skips the next `size` bytes if they are all a hole, and returns whether it did. Holes may be a thousand
+/// times larger than the file's data, so they are not read.
 fn skip_hole(file: &mut File, size: usize) -> std::io::Result<bool> {
     let found = file.metadata()?;
     if !found.is_file() {
@@ -66,9 +67,9 @@ fn skip_hole(file: &mut File, size: usize) -> std::io::Result<bool> {
     }
     let data = match rustix::fs::seek(&*file, rustix::fs::SeekFrom::Data(at)) {
         Ok(data) => data,
-        // None before its end.
+        // There is no more data before the end of the file.
         Err(rustix::io::Errno::NXIO) => length,
-        // Its file system does not tell.
+        // The file system does not report holes.
         Err(_) => at,
     };
     let skipped = data >= end;
@@ -76,10 +77,10 @@ fn skip_hole(file: &mut File, size: usize) -> std::io::Result<bool> {
     Ok(skipped)
 }
 
-/// The CRC of a part of a file.
+/// Computes the CRC of a part of a file.
 ///
 /// # Errors
-/// The file ends before, or cannot be read.
+/// Fails if the file is too short, or cannot be read.
 pub(crate) fn crc_at(file: &File, offset: u64, length: u32) -> std::io::Result<u32> {
     let mut crc = crc32fast::Hasher::new();
     let mut buffer = vec![0; READ_BYTES];
@@ -92,8 +93,8 @@ pub(crate) fn crc_at(file: &File, offset: u64, length: u32) -> std::io::Result<u
     Ok(crc.finalize())
 }
 
-/// Writes at the file's position; zeros past its end become holes. `sum` is the CRC of the bytes before.
-/// Returns the CRC of all bytes, including these.
+/// Writes `pieces` at the file's position. Zeros past the end of the file become holes. `sum` is the CRC of
+/// the preceding bytes, and the result is the CRC including the new bytes.
 pub(crate) fn write_all(file: &File, pieces: &[Bytes], mut sum: Crc) -> std::io::Result<Crc> {
     let parts: Vec<&[u8]> = pieces.iter().flat_map(|piece| piece.chunks(HOLE_BYTES)).collect();
     let is_hole = |part: &[u8]| part.len() == HOLE_BYTES && is_zero(part);
@@ -117,19 +118,19 @@ fn sum_of(parts: &[&[u8]]) -> Crc {
     Crc::new(crc.finalize(), parts.iter().map(|part| part.len() as u64).sum())
 }
 
-/// False: not at the end of a file.
+/// Extends the file with a hole. Returns false if the position is not at the end of a regular file.
 fn leave_hole(mut file: &File, bytes: u64) -> std::io::Result<bool> {
     let metadata = file.metadata()?;
     if !metadata.is_file() || file.stream_position()? != metadata.len() {
         return Ok(false);
     }
-    // Made longer first: who appends writes there too.
+    // Extend the file rather than only seeking, so that writes in append mode also land after the hole.
     file.set_len(metadata.len() + bytes)?;
     file.seek(SeekFrom::Start(metadata.len() + bytes))?;
     Ok(true)
 }
 
-/// No more than Linux takes in one call.
+/// Writes the parts with vectored I/O. There must be no more parts than Linux accepts in one call.
 fn write_parts(mut file: &File, parts: &[&[u8]]) -> std::io::Result<()> {
     let mut slices: Vec<IoSlice<'_>> = parts.iter().map(|part| IoSlice::new(part)).collect();
     let mut slices = &mut slices[..];
@@ -173,11 +174,11 @@ mod tests {
         let mut read = Vec::new();
         open().read_to_end(&mut read).unwrap();
         assert!(read == whole.concat());
-        // Over what is there.
+        // Overwrite existing data with zeros.
         let over = write_all(&open(), &[Bytes::from(vec![0; 100_000])], sum).unwrap();
         assert_eq!(over, sum.then(Crc::of_zeros(100_000)));
         assert!(std::fs::read(&path).unwrap()[..100_000].iter().all(|&byte| byte == 0));
-        // By who appends.
+        // Write in append mode.
         let appending = File::options().append(true).open(&path).unwrap();
         let more = [Bytes::from(vec![0; 1 << 20]), Bytes::from_static(b"end")];
         write_all(&appending, &more, Crc::default()).unwrap();
@@ -193,7 +194,7 @@ mod tests {
         std::fs::write(&path, &contents).unwrap();
         let mut file = File::open(&path).unwrap();
         let size = READ_BYTES + 3;
-        // A used buffer, a short one, and one whose first bytes are there.
+        // Read into a used buffer, a short buffer, and a buffer whose first bytes are already filled.
         let mut span = BytesMut::from(&vec![0xaa; size + 100][..]);
         assert_eq!(read_span(&mut file, &mut span, 0, size).unwrap(), Found::Bytes);
         assert!(span[..] == contents[..size]);

@@ -1,4 +1,4 @@
-//! The contents of files: reading, writing and checking them, and the blocks that have them.
+//! Reads, writes and verifies file contents and the blocks that store them.
 
 pub(crate) mod blocks;
 pub(crate) mod blocks_many;

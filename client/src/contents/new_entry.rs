@@ -1,4 +1,4 @@
-//! Creating files, directories and links: one builder has the options of all of them.
+//! A single builder for creating files, directories and links.
 
 use std::fmt;
 use std::fs::File;
@@ -24,15 +24,16 @@ use crate::names::path::Path;
 use crate::types::{CreateOptions, Made, Metadata, MoreAttributes, NewAttributes, Published, Replace};
 use crate::{Client, Directory};
 
-/// A file, directory or link that is about to be created ([`Client::make`], [`Directory::make`]).
+/// A builder for a new file, directory or link ([`Client::make`], [`Directory::make`]).
 ///
-/// Set its options, then say what it is: [`file`](Self::file), [`writer`](Self::writer), [`directory`](Self::directory) and so on. It
-/// gets its name, contents and attributes at one instant, so no reader sees a part of it.
+/// Set the options, then choose what to create: [`file`](Self::file), [`writer`](Self::writer),
+/// [`directory`](Self::directory) and so on. The entry gets its name, contents and attributes atomically, so
+/// no reader sees a partial entry.
 #[must_use]
 pub struct NewEntry<'a> {
     target: Target<'a>,
     mode: Option<u32>,
-    /// Without the mode, whose default depends on what is created.
+    /// The attributes other than the mode, whose default depends on the type of the entry.
     attributes: NewAttributes,
     more: MoreAttributes,
     replace: Replace,
@@ -40,7 +41,7 @@ pub struct NewEntry<'a> {
     fence: Option<Fence>,
     is_scratch: bool,
     inherits: bool,
-    /// The file or directory that it inherits from, if the caller has looked that up.
+    /// The file or directory to inherit permissions from, if the caller has already looked it up.
     inherits_from: Option<Box<Metadata>>,
     umask: u32,
     progress: Box<dyn FnMut(u64) + Send + 'a>,
@@ -54,7 +55,7 @@ enum Target<'a> {
 
 /// # Creating files, directories and links
 impl Client {
-    /// Begins to create something at a path. Its parent directory must exist.
+    /// Returns a builder for a new entry at a path. The parent directory must exist.
     pub fn make(&self, path: impl AsRef<[u8]>) -> NewEntry<'_> {
         NewEntry::new(Target::Path(self, Bytes::copy_from_slice(path.as_ref())))
     }
@@ -62,7 +63,7 @@ impl Client {
 
 /// # Creating files, directories and links
 impl Directory {
-    /// Begins to create something in this directory.
+    /// Returns a builder for a new entry in this directory.
     pub fn make(&self, name: impl AsRef<[u8]>) -> NewEntry<'_> {
         NewEntry::new(Target::Name(self, Bytes::copy_from_slice(name.as_ref())))
     }
@@ -76,7 +77,7 @@ impl Target<'_> {
         }
     }
 
-    /// The directory, and the name in it.
+    /// Resolves the target to its parent directory and name.
     async fn find(&self) -> Result<(Directory, Bytes)> {
         match self {
             Target::Path(client, path) => client.parent_of(path).await,
@@ -107,7 +108,7 @@ impl<'a> NewEntry<'a> {
         }
     }
 
-    /// What to do if the name exists. Default: refuse. A new directory never replaces anything.
+    /// Sets what to do if the name exists. Default: fail. A new directory never replaces anything.
     pub fn replace(self, replace: Replace) -> Self {
         NewEntry { replace, ..self }
     }
@@ -117,28 +118,31 @@ impl<'a> NewEntry<'a> {
         NewEntry { mode: Some(mode), ..self }
     }
 
-    /// Default: those of the [user](Client::owner), or else user and group 0.
+    /// Sets the owner. Default: the uid and gid of the client's [user](Client::owner), or else user and
+    /// group 0.
     pub fn owner(mut self, uid: u32, gid: u32) -> Self {
         (self.attributes.uid, self.attributes.gid) = (uid, gid);
         self
     }
 
-    /// Takes permissions from what is there, as a program in a mount would. This costs one look-up.
+    /// Inherits permissions from the replaced file or the directory, as a program in a mount would. This
+    /// costs one lookup.
     ///
-    /// A file that replaces a regular file keeps its owner, ACL and mode, without setuid and setgid. Any other entry gets the group of
-    /// a setgid directory and the directory's default ACL, which [`mode`](Self::mode) limits.
+    /// A file that replaces a regular file keeps the old file's owner, ACL and mode, without setuid and
+    /// setgid. Any other entry gets the group of a setgid directory and the directory's default ACL, limited
+    /// by [`mode`](Self::mode).
     pub fn inherit(self) -> Self {
         NewEntry { inherits: true, ..self }
     }
 
-    /// As [`inherit`](Self::inherit), for a caller that may have found the file that is replaced, or else the directory. `umask` counts
-    /// if there is neither a mode nor a default ACL.
+    /// Like [`inherit`](Self::inherit), for a caller that may already have looked up the replaced file, or
+    /// else the directory. `umask` applies if there is neither a mode nor a default ACL.
     #[doc(hidden)]
     pub fn inherit_from(self, found: Option<Metadata>, umask: u32) -> Self {
         NewEntry { inherits_from: found.map(Box::new), umask, ..self.inherit() }
     }
 
-    /// The modification time. Default: when it gets its name.
+    /// Sets the modification time. Default: the time when the entry gets its name.
     pub fn modified(mut self, time: SystemTime) -> Self {
         self.attributes.mtime = Some(file_time(time).0);
         self
@@ -150,47 +154,49 @@ impl<'a> NewEntry<'a> {
         self
     }
 
-    /// Sets mode, owner and modification time at once. `None` changes nothing.
+    /// Sets the mode, owner and modification time together. `None` changes nothing.
     pub fn attributes(self, attributes: Option<NewAttributes>) -> Self {
         let Some(attributes) = attributes else { return self };
         NewEntry { mode: Some(attributes.mode), attributes, ..self }
     }
 
-    /// Sets all other attributes of a file or directory at once, in place of those of [`xattr`](Self::xattr).
+    /// Sets all other attributes of a file or directory, replacing any added with [`xattr`](Self::xattr).
     pub fn more_attributes(self, more: MoreAttributes) -> Self {
         NewEntry { more, ..self }
     }
 
-    /// A regular file gets its name only while that lock is held. Otherwise the error is [`ClientError::is_lease_lost`]. Directories, links
-    /// and special files are not fenced.
+    /// Publishes a regular file only while the fence's lock is held. Otherwise the error is
+    /// [`ClientError::is_lease_lost`]. Directories, links and special files are not fenced.
     pub fn fence(self, fence: Fence) -> Self {
         NewEntry { fence: Some(fence), ..self }
     }
 
-    /// A new directory keeps nothing that is deleted in it, whatever policies say. The file of a [`NewEntry::writer`] is in no history,
-    /// like a placeholder, once no host runs 0.3.0 or earlier.
+    /// Makes a scratch entry. A scratch directory retains nothing that is deleted in it, regardless of
+    /// policies. A scratch file from [`NewEntry::writer`] is left out of history, like a placeholder, once no
+    /// host runs 0.3.0 or earlier.
     #[doc(hidden)]
     pub fn scratch(self) -> Self {
         NewEntry { is_scratch: true, ..self }
     }
 
-    /// The expected size of a file in bytes. It only saves memory.
+    /// Sets the expected size of a file in bytes. The hint is only used to save memory.
     pub fn size_hint(self, bytes: u64) -> Self {
         NewEntry { size_hint: Some(bytes), ..self }
     }
 
-    /// Calls `progress` with the bytes taken in so far, while a file is read from a stream or another file.
+    /// Calls `progress` with the number of bytes consumed so far, while a file is read from a stream or
+    /// another file.
     pub fn progress(self, progress: impl FnMut(u64) + Send + 'a) -> Self {
         NewEntry { progress: Box::new(progress), ..self }
     }
 
-    /// Sets all that `options` has.
+    /// Applies all settings in `options`.
     pub fn options(self, options: &CreateOptions) -> Self {
         NewEntry { replace: options.replace, size_hint: options.size_hint, ..self }
             .attributes(options.attributes)
     }
 
-    /// Finds the directory and the name, and takes over what the entry inherits there.
+    /// Resolves the directory and the name, and applies the permissions that the entry inherits there.
     async fn place(&mut self, kind: InodeType) -> Result<(Directory, Bytes)> {
         let (parent, name) = self.target.find().await?;
         if !self.inherits {
@@ -229,9 +235,9 @@ impl<'a> NewEntry<'a> {
     }
 }
 
-/// # What to create
+/// # Creating the entry
 impl<'a> NewEntry<'a> {
-    /// A file with these contents. A small one takes one request.
+    /// Creates a file with these contents. A small file takes one request.
     pub fn file(self, contents: impl Into<Bytes>) -> BoxFuture<'a, Result<Published>> {
         self.file_of(contents.into())
     }
@@ -255,7 +261,7 @@ impl<'a> NewEntry<'a> {
         })
     }
 
-    /// A file that you write piece by piece. It has no name until [`FileWriter::finish`].
+    /// Returns a writer for writing a file incrementally. The file has no name until [`FileWriter::finish`].
     pub fn writer(mut self) -> BoxFuture<'a, Result<FileWriter>> {
         Box::pin(async move {
             let (parent, name) = self.place(InodeType::File).await?;
@@ -263,7 +269,7 @@ impl<'a> NewEntry<'a> {
         })
     }
 
-    /// A file with all that `input` yields.
+    /// Creates a file from everything that `input` yields.
     pub fn file_from_stream(
         mut self,
         input: &'a mut (dyn AsyncRead + Unpin + Send),
@@ -274,7 +280,8 @@ impl<'a> NewEntry<'a> {
         })
     }
 
-    /// A copy of a file of this host. This is the fastest way, because the bytes are read directly to where they are coded.
+    /// Creates a copy of a local file. This is the fastest method, because the bytes are read directly into
+    /// the encoding buffers.
     pub fn file_from_local(mut self, local: &'a LocalPath) -> BoxFuture<'a, Result<Published>> {
         Box::pin(async move {
             let ((parent, name), path) = (self.place(InodeType::File).await?, local.to_owned());
@@ -288,7 +295,8 @@ impl<'a> NewEntry<'a> {
         })
     }
 
-    /// A copy of the contents of a file of the cluster. It is instant at any size if it [shares them](Directory::would_share).
+    /// Creates a copy of a file in the cluster. The copy is instant at any size if it [shares the
+    /// contents](Directory::would_share).
     pub fn copy_of(mut self, source: &'a FileReader) -> BoxFuture<'a, Result<Published>> {
         Box::pin(async move {
             let (parent, name) = self.place(InodeType::File).await?;
@@ -303,7 +311,7 @@ impl<'a> NewEntry<'a> {
         })
     }
 
-    /// As [`Directory::put_placeholder`].
+    /// Creates a placeholder, like [`Directory::put_placeholder`].
     #[doc(hidden)]
     pub async fn placeholder(mut self) -> Result<Published> {
         let (parent, name) = self.place(InodeType::File).await?;
@@ -311,7 +319,7 @@ impl<'a> NewEntry<'a> {
         parent.make_placeholder(&name, &options, self.more, false).await
     }
 
-    /// As [`Directory::queue_placeholder`].
+    /// Queues a placeholder, like [`Directory::queue_placeholder`].
     #[doc(hidden)]
     pub async fn queued_placeholder(mut self) -> Result<Published> {
         let (parent, name) = self.place(InodeType::File).await?;
@@ -319,7 +327,7 @@ impl<'a> NewEntry<'a> {
         parent.make_placeholder(&name, &options, self.more, true).await
     }
 
-    /// An empty directory. [`Client::mkdir_all`] also creates missing parents.
+    /// Creates an empty directory. Use [`Client::mkdir_all`] to create missing parents too.
     pub fn directory(mut self) -> BoxFuture<'a, Result<Directory>> {
         Box::pin(async move {
             if let Target::Path(_, path) = &self.target
@@ -334,7 +342,7 @@ impl<'a> NewEntry<'a> {
         })
     }
 
-    /// A symbolic link that leads to `target`.
+    /// Creates a symbolic link to `target`.
     pub fn symlink(mut self, target: impl AsRef<[u8]>) -> BoxFuture<'a, Result<Made>> {
         let target = target.as_ref().to_vec();
         Box::pin(async move {
@@ -344,8 +352,8 @@ impl<'a> NewEntry<'a> {
         })
     }
 
-    /// Another name for what has `name` in `directory`, as with link(2). Of the options, only [`replace`](Self::replace) counts. See
-    /// [`Client::hard_link`].
+    /// Creates a hard link to the entry `name` in `directory`, like link(2). Only the
+    /// [`replace`](Self::replace) option applies. See [`Client::hard_link`].
     pub fn hard_link(self, directory: &'a Directory, name: impl AsRef<[u8]>) -> BoxFuture<'a, Result<Made>> {
         let name = Bytes::copy_from_slice(name.as_ref());
         Box::pin(async move {
@@ -354,10 +362,10 @@ impl<'a> NewEntry<'a> {
         })
     }
 
-    /// A pipe, socket or device, as with mknod(2). `device` counts for devices only.
+    /// Creates a pipe, socket or device, like mknod(2). `device` only applies to devices.
     ///
     /// # Errors
-    /// `Other`: a host runs an earlier version, which would create an empty file.
+    /// `Other` if a host runs an earlier version, which would create an empty file instead.
     pub fn special_file(mut self, special: SpecialFile, device: Device) -> BoxFuture<'a, Result<Made>> {
         Box::pin(async move {
             let (parent, name) = self.place(InodeType::File).await?;

@@ -1,5 +1,5 @@
-//! Probes the hosts whose blocks wait, and knows which of them are silent (CL-20). [`Silences`](eggs_client_core::silence::Silences)
-//! decides.
+//! Probes the hosts that block transfers are waiting for, and tracks which hosts are unresponsive (CL-20).
+//! [`Silences`](eggs_client_core::silence::Silences) makes the decisions.
 
 use std::collections::BTreeSet;
 use std::error::Error as _;
@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 use crate::connection::shared::Shared;
 use crate::contents::blocks::client;
 
-/// A connection that is not answered breaks before this time is over.
+/// Timeout for a probe. A connection to an unresponsive host breaks before this timeout.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Shared {
@@ -23,14 +23,14 @@ impl Shared {
         map.service(service).is_some_and(|peer| self.silences.lock().is_silent(&peer.address))
     }
 
-    /// The disks of silent hosts.
+    /// Returns the disks of unresponsive hosts.
     pub fn silent_disks(&self) -> Vec<u64> {
         let map = self.map_at_hand();
         self.silences.lock().avoided(map.disks(), 0)
     }
 
-    /// The disks that a new span of `blocks` blocks should avoid: those that have `failed`, and those of silent hosts if it can do
-    /// without them.
+    /// Returns the disks that a new span of `blocks` blocks should avoid: the `failed` disks, and the disks
+    /// of unresponsive hosts if the span can do without them.
     pub fn avoided(&self, storage_class: u8, blocks: usize, failed: &BTreeSet<u64>) -> Vec<u64> {
         let map = self.map_at_hand();
         let usable = map
@@ -41,7 +41,8 @@ impl Shared {
         avoided
     }
 
-    /// Blocks have waited for these services for another [`LOOK_EVERY`].
+    /// Records that blocks have waited another [`LOOK_EVERY`] for these services, and starts any probes that
+    /// are due.
     pub fn probe(self: &Arc<Self>, awaited: impl Iterator<Item = BlockServiceId>) {
         let map = self.map_at_hand();
         let awaited: Vec<_> =
@@ -52,7 +53,7 @@ impl Shared {
         }
     }
 
-    /// Waits for a call to the host of a service, but not while that host is silent.
+    /// Waits for a call to the host of a service, but fails as soon as that host is known to be unresponsive.
     pub async fn unless_silent<T>(
         self: &Arc<Self>,
         service: BlockServiceId,
@@ -69,7 +70,8 @@ impl Shared {
     }
 }
 
-/// Also ends with the client, and when the map has no disk at that address any more.
+/// Probes a host until it replies. Also stops when the client is dropped, or when the map no longer has a
+/// disk at that address.
 async fn probe_until_answered(weak: Weak<Shared>, address: Arc<str>) {
     while let Some(shared) = weak.upgrade() {
         let Some(peer) = shared.map_at_hand().block_peers().into_iter().find(|peer| peer.address == address)
@@ -78,9 +80,9 @@ async fn probe_until_answered(weak: Weak<Shared>, address: Arc<str>) {
         };
         let nothing = pb::FetchBlocksRequest { header: Some(shared.header()), ranges: Vec::new() };
         drop(shared);
-        // On the connection for metadata, the probe does not wait behind blocks.
+        // Use the metadata connection, so that the probe does not wait behind blocks.
         let reply = timeout(PROBE_TIMEOUT, client(peer.meta).fetch_many(nothing)).await;
-        // A refusal is an answer, too. Only failures of the transport have a cause.
+        // An error from the host also counts as a reply. Only transport errors have a source.
         let is_answered = reply.is_ok_and(|reply| reply.err().is_none_or(|status| status.source().is_none()));
         let Some(shared) = weak.upgrade() else { return };
         if is_answered {

@@ -1,13 +1,14 @@
-//! Writes many files from memory at once. One request places the spans of many files, and another publishes
-//! them. In between, each host gets many blocks of many files in one request.
+//! Writes many files from memory in batches. One request places the spans of many files, and another
+//! publishes them. In between, each host receives the blocks of many files in one request.
 //!
-//! A file of 64 KiB on its own costs two metadata requests and three block requests, each with its share of a
-//! sync; in a batch it costs a share of each. For files of up to [`SMALL_FILE_BYTES_MAX`] these requests
-//! matter most. For longer files the bytes do, and those are better streamed. If something goes wrong with a
-//! file, only that file is affected: its blocks are written again one by one, and are placed elsewhere if
-//! that fails, as any writer does it.
+//! On its own, a file of 64 KiB costs two metadata requests and three block requests, each with its share of
+//! a sync. In a batch, it costs only a share of each request. These requests dominate for files of up to
+//! [`SMALL_FILE_BYTES_MAX`]. For longer files the bytes dominate, so they are better streamed. A failure
+//! affects only one file: its blocks are rewritten one by one, and placed elsewhere if that fails, as in any
+//! other writer.
 //!
-//! Memory: [`BATCHES_IN_FLIGHT`] batches of [`BATCH_BYTES_MAX`], each with its copies coded and on the wire.
+//! Memory use is [`BATCHES_IN_FLIGHT`] batches of [`BATCH_BYTES_MAX`], plus each batch's encoded and
+//! in-flight copies.
 
 use futures_util::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
@@ -44,44 +45,45 @@ use crate::types::{CreateOptions, MoreAttributes, Published, Replace, SmallFile}
 use crate::{Client, Directory};
 use eggs_client_core::holds::Unstored;
 
-/// Longer files are written one by one.
+/// Maximum size of a file that is written in a batch. Longer files are written one by one.
 pub const SMALL_FILE_BYTES_MAX: u64 = 1 << 20;
-/// Contents of one batch: inline, far below the limit of a message.
+/// Maximum bytes of contents in one batch. Even as inline contents, this is far below the message size limit.
 const BATCH_BYTES_MAX: usize = 2 << 20;
 const BATCHES_IN_FLIGHT: usize = 4;
-/// Long files at the same time.
+/// Number of long files that are written concurrently.
 const FILES_IN_FLIGHT: usize = 4;
-/// Files of one batch that are placed again at the same time because their block services were busy. Each block is a request
-/// then, which causes more work.
+/// Maximum number of files in one batch that are concurrently placed again because their block services were
+/// busy. Each block then needs its own request, which adds load.
 const ANEW_IN_FLIGHT: usize = 8;
-/// Services remembered as bad for the batches to come.
+/// Maximum number of failed block services that later batches avoid.
 const AVOID_MAX: usize = 16;
 
 type Numbered = (usize, SmallFile);
 type Answers = Vec<(usize, Result<Published>)>;
 
-/// More attributes for each file. Files from the queue of a holder also have its token, and their ids if the lease still lasts.
+/// The extra attributes of each file. For files from a hold's queue, also the holder's token, and the files'
+/// ids if the lease is still valid.
 type Given<'a> = (&'a [More], Option<(u64, Option<&'a pb::Queue>)>);
 
 /// A file whose span has been placed.
 struct Placed {
     n: usize,
-    /// Without its contents.
+    /// The file, without its contents.
     file: SmallFile,
     writer: SpanWriter,
     sum: Crc,
-    /// None for a span without blocks.
+    /// The write state and the encoded blocks. `None` for a span without blocks.
     blocks: Option<(WriteSpan, Encoded)>,
 }
 
-/// # Many files at once
+/// # Writing many files
 impl Directory {
-    /// Writes many files from memory, many in one request. The results are in the order of the files.
+    /// Writes many files from memory, with many files per request. The results are in the order of the files.
     pub fn put_many<'a>(&'a self, files: Vec<SmallFile>) -> BoxFuture<'a, Vec<Result<Published>>> {
         self.put_many_with(files.into_iter().map(|file| (file, MoreAttributes::default())).collect())
     }
 
-    /// As [`Directory::put_many`], with more attributes for each file.
+    /// Like [`Directory::put_many`], with more attributes for each file.
     pub fn put_many_with<'a>(
         &'a self,
         files: Vec<(SmallFile, MoreAttributes)>,
@@ -158,7 +160,7 @@ impl Directory {
         writer.finish().await
     }
 
-    /// Files that live in the metadata: one request makes, fills and names them.
+    /// Writes files that are stored inline in the metadata. One request creates, fills and names them.
     async fn put_inline_batch(&self, files: Vec<Numbered>, more: &[More]) -> Answers {
         let op = |(n, file): &Numbered| {
             let put = self.put_small(file.name.clone(), file.contents.clone(), &options_of(file));
@@ -170,7 +172,8 @@ impl Directory {
         files.iter().map(|(n, _)| *n).zip(answers).collect()
     }
 
-    /// Files of one span: placed in one request, written, published in one request.
+    /// Writes files that have a single span: places them in one request, writes their blocks, and publishes
+    /// them in another request.
     async fn put_batch(&self, files: Vec<Numbered>, more: &[More], avoid: &Mutex<BTreeSet<u64>>) -> Answers {
         let mut answers = Answers::new();
         let Some((written, mut unpublished)) =
@@ -190,7 +193,8 @@ impl Directory {
         answers
     }
 
-    /// Begins the files and writes their blocks. Returns the operation that publishes each, and adds the errors of the others to `answers`.
+    /// Starts the files and writes their blocks. Returns the publishing operation for each successful file,
+    /// and adds the errors of the failed files to `answers`.
     async fn store_batch(
         &self,
         files: Vec<Numbered>,
@@ -205,7 +209,7 @@ impl Directory {
         };
         let prepared = match blocking(move || files.into_iter().map(prepare).collect()).await {
             Ok(prepared) => prepared,
-            // Without threads there is no going on.
+            // The batch cannot continue without a blocking thread.
             Err(error) => {
                 tracing::error!(%error, "files could not be coded");
                 return None;
@@ -232,7 +236,8 @@ impl Directory {
         Some((written.into_iter().map(link).collect(), unpublished))
     }
 
-    /// Begins the files, and adds the errors of those that it leaves out to `answers`. `None`: no file has begun.
+    /// Starts the files and places their spans, adding the errors of the failed files to `answers`. Returns
+    /// `None` if no file was started.
     async fn place(
         &self,
         files: Vec<(Numbered, Result<Prepared>)>,
@@ -304,7 +309,7 @@ impl Directory {
         Some((placed, unpublished))
     }
 
-    /// Writes all blocks of all files; the proofs of those that are durable.
+    /// Writes the blocks of all files. Returns the files whose blocks are durable, with their proofs.
     async fn write_blocks(
         &self,
         mut placed: Vec<Placed>,
@@ -345,7 +350,8 @@ impl Directory {
                 }
             }
         }
-        // Those that are done come to their end at once, the others write what is left one by one.
+        // Files that are complete finish immediately. The other files write their remaining blocks one by
+        // one.
         let crowd = Semaphore::new(ANEW_IN_FLIGHT);
         let ends = placed.into_iter().zip(again).enumerate().map(|(at, (mut placed, again))| {
             let crowd = crowded.contains(&at).then_some(&crowd);
@@ -359,7 +365,8 @@ impl Directory {
                     let mut avoid = avoid.lock();
                     avoid.extend(written.avoid);
                     if avoid.len() > AVOID_MAX {
-                        // With this many failures, the services themselves were not at fault.
+                        // More than `AVOID_MAX` failures suggest that the individual block services were not
+                        // the cause.
                         avoid.clear();
                     }
                     written.proofs
@@ -379,7 +386,8 @@ impl Directory {
 }
 
 impl Client {
-    /// Writes the blocks of files that wait in the queue of a holder. Returns for each the operation that publishes it.
+    /// Writes the blocks of files that are waiting in a hold's queue. Returns the publishing operation for
+    /// each file.
     pub(crate) async fn store_unnamed(
         self,
         Unstored { files, policies, token, queue, waits_for_space }: Unstored,
@@ -418,7 +426,7 @@ impl Client {
             }
             if let Some((written, mut unpublished)) = stored {
                 for (placed, link) in written {
-                    // The queue publishes it long before its deadline.
+                    // The queue publishes the file long before the file's deadline.
                     unpublished.published(placed.writer.file);
                     links[placed.n] = Ok(link);
                 }
@@ -432,7 +440,7 @@ fn options_of(file: &SmallFile) -> CreateOptions {
     CreateOptions { attributes: file.attributes, replace: file.replace, size_hint: None }
 }
 
-/// Cut so that no request is too long.
+/// Splits files into batches so that no request is too large.
 fn batches(files: Vec<Numbered>, more: &[More]) -> Vec<Vec<Numbered>> {
     cut_up(files, &Cut { bytes_max: BATCH_BYTES_MAX, items_max: BATCH_OPS_MAX }, |(n, file)| {
         file.contents.len() + file.name.len() + more[*n].with_name.as_ref().map_or(0, Message::encoded_len)

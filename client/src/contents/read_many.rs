@@ -1,11 +1,11 @@
-//! Reads many files at once: one request to each shard opens many, and one to each host fetches ranges of
-//! many blocks.
+//! Reads many files in batches. One request per shard opens many files, and one request per host fetches
+//! ranges of many blocks.
 //!
-//! What a batch does not bring (a block is gone, a host is silent) is read as any file is. Everything is
-//! checked against the CRCs of the metadata (CL-1).
+//! Files that a batch fails to deliver, for example because a block is missing or a host is unresponsive, are
+//! read in the normal way. Everything is verified against the CRCs in the metadata (CL-1).
 //!
-//! Memory: [`WINDOWS_IN_FLIGHT`] windows of [`WINDOW_BYTES`] and two chunks of opened files, whose inline contents are
-//! at most [`OPEN_AT_ONCE`] times 16 KiB.
+//! Memory use is [`WINDOWS_IN_FLIGHT`] windows of [`WINDOW_BYTES`], plus two chunks of opened files, whose
+//! inline contents are at most [`OPEN_AT_ONCE`] times 16 KiB.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -24,16 +24,16 @@ use crate::contents::reader::join;
 use crate::error::{ClientError, Result};
 use crate::{Client, FileReader, View};
 
-/// Files opened by one call.
+/// Number of files that one call opens.
 const OPEN_AT_ONCE: usize = 512;
 const SHARDS_IN_FLIGHT: usize = 8;
-/// Contents fetched as one.
+/// Maximum size of a window, which is a group of files whose contents are fetched together.
 const WINDOW_BYTES: u64 = 4 << 20;
 const WINDOWS_IN_FLIGHT: usize = 3;
-/// Files of a window that are read one by one at the same time.
+/// Number of files in a window that are read concurrently when they have to be read individually.
 const SINGLE_IN_FLIGHT: usize = 4;
 
-/// One of many files that are read.
+/// One file returned by a batched read.
 #[derive(Debug, Clone)]
 pub struct ReadFile {
     pub file: FileReader,
@@ -42,11 +42,11 @@ pub struct ReadFile {
     pub contents: Option<Bytes>,
 }
 
-/// Reads files ahead of their consumer, in the order asked for ([`Client::read_many`]).
+/// Reads files ahead of their consumer, in the requested order ([`Client::read_many`]).
 #[derive(Debug)]
 pub struct ManyReader {
     client: Client,
-    /// Not opened yet.
+    /// The files that have not been opened yet.
     waiting: VecDeque<Result<InodeId>>,
     opening: Option<AbortOnDropHandle<Vec<Result<FileReader>>>>,
     opened: VecDeque<Result<FileReader>>,
@@ -54,15 +54,15 @@ pub struct ManyReader {
     ready: VecDeque<Result<ReadFile>>,
 }
 
-/// # Many files at once
+/// # Reading many files
 impl Client {
-    /// Reads many files. Nothing is asked for before the first [`ManyReader::next`].
+    /// Reads many files. No request is sent before the first call to [`ManyReader::next`].
     pub fn read_many(&self, files: impl IntoIterator<Item = InodeId>) -> ManyReader {
         self.read_found(files.into_iter().map(Ok))
     }
 
-    /// As [`Client::read_many`], by path; links are followed. A directory that many of the paths share is
-    /// looked up once.
+    /// Like [`Client::read_many`], but takes paths and follows links. A directory that many of the paths
+    /// share is looked up only once.
     pub async fn read_paths(&self, paths: &[impl AsRef<[u8]> + Sync]) -> ManyReader {
         self.at(Time::ZERO).read_paths(paths).await
     }
@@ -78,7 +78,7 @@ impl Client {
         }
     }
 
-    /// Opens many files, with one request for those of a shard. The results are in the order of the files.
+    /// Opens many files, with one request per shard. The results are in the order of the files.
     pub async fn open_many(&self, files: &[InodeId]) -> Vec<Result<FileReader>> {
         let mut shards = BTreeMap::<ShardId, Vec<usize>>::new();
         for (n, file) in files.iter().enumerate() {
@@ -91,8 +91,9 @@ impl Client {
         in_order(stream::iter(asks.collect::<Vec<_>>()).buffer_unordered(SHARDS_IN_FLIGHT).concat().await)
     }
 
-    /// The contents of small files that a program is expected to read, fetched as one window. Those that cannot be read are left out.
-    /// A client that reads offline gets none, because it could not repeat the reads of single files later.
+    /// Prefetches, as one window, the contents of small files that a program is expected to read. Files that
+    /// cannot be read are omitted. Returns nothing if offline reads are enabled, because the client could not
+    /// later replay the reads of the individual files.
     #[doc(hidden)]
     pub fn read_ahead<'a>(&'a self, files: &'a [InodeId]) -> BoxFuture<'a, Vec<(InodeId, Bytes)>> {
         Box::pin(async move {
@@ -103,7 +104,7 @@ impl Client {
             let has_peers = self.shared.caches.settings.get().is_some()
                 && !self.shared.peer_group().await.channels.is_empty();
             let read = if has_peers {
-                // A batch would go past them.
+                // Read the files individually, because a batch would bypass the peer caches.
                 let unread = vec![None; opened.len()];
                 read_missing(opened, unread).await
             } else {
@@ -130,7 +131,7 @@ impl Client {
         opened
     }
 
-    /// Of the first of the inodes, at least one.
+    /// Opens a prefix of `inodes` with one request. Returns at least one result.
     pub(crate) async fn open_page(&self, shard: ShardId, inodes: &[u64]) -> Result<Vec<pb::Opened>> {
         match self.shared.ask_shard(shard, pb::OpenMany { inodes: inodes.to_vec() }).await?.inodes {
             opened if (1..=inodes.len()).contains(&opened.len()) => Ok(opened),
@@ -142,7 +143,7 @@ impl Client {
         FileReader::new(self, inode, opened, &format!("inode {inode}"), Arc::default())
     }
 
-    /// The contents of files of one window.
+    /// Reads the contents of the files in one window.
     async fn read_window(&self, files: Vec<Result<FileReader>>) -> Vec<Result<ReadFile>> {
         let mut cached = Vec::with_capacity(files.len());
         for file in &files {
@@ -158,9 +159,10 @@ impl Client {
         read_missing(files, contents.collect()).await
     }
 
-    /// Makes one round of fetches for all small files. Returns the contents of those that are whole and right after it.
+    /// Makes one round of fetches for all small files. Returns the contents of the files that are then
+    /// complete and pass verification.
     async fn fetch_together(&self, files: Vec<Option<&FileReader>>) -> Vec<Option<Bytes>> {
-        // Each file that is read here has a range of `spans`.
+        // Each file that is read here owns a range of indexes in `spans`.
         let mut spans = Vec::new();
         let mut fetches = Vec::new();
         let mut ranges = Vec::new();
@@ -193,7 +195,7 @@ impl Client {
             }
         }
         for span in &mut spans {
-            // Further fetches are left to the ordinary way.
+            // Discard any further fetches, and leave those files to the normal read path.
             while span.poll(self).is_some() {}
         }
         let contents = files.into_iter().map(|file| {
@@ -205,7 +207,7 @@ impl Client {
     }
 }
 
-/// Reads those small files one by one whose contents are missing.
+/// Reads individually each small file whose contents are still missing.
 async fn read_missing(files: Vec<Result<FileReader>>, contents: Vec<Option<Bytes>>) -> Vec<Result<ReadFile>> {
     let reads = files.into_iter().zip(contents).map(|(file, contents)| async move {
         let file = file?;
@@ -219,14 +221,15 @@ async fn read_missing(files: Vec<Result<FileReader>>, contents: Vec<Option<Bytes
 }
 
 impl View {
-    /// Reads many files, as [`Client::read_many`] does; links are followed. A directory that many of the paths share is
-    /// looked up once. Attributes of the files other than their sizes and checksums are those of now.
+    /// Reads many files like [`Client::read_many`], following links. A directory that many of the paths share
+    /// is looked up only once. Apart from sizes and checksums, the files' attributes are the current
+    /// attributes.
     pub async fn read_paths(&self, paths: &[impl AsRef<[u8]> + Sync]) -> ManyReader {
         self.client().read_found(self.find_many(paths).await)
     }
 }
 
-/// A span that is fetched together with others.
+/// A span that is fetched in a batch.
 struct BatchedSpan {
     part: SpanRange,
     machine: ReadSpan,
@@ -234,7 +237,7 @@ struct BatchedSpan {
 }
 
 impl BatchedSpan {
-    /// The next fetch that it wants.
+    /// Drives the span's read, and returns the next fetch that it needs.
     fn poll(&mut self, client: &Client) -> Option<Fetch> {
         loop {
             match self.machine.poll()? {
@@ -243,10 +246,10 @@ impl BatchedSpan {
                     client.add_to_cache(&self.part, &bytes);
                     self.bytes = Some(bytes);
                 }
-                // The blocks may be elsewhere by now: the ordinary way finds out.
+                // The block may have moved, which the normal read path will detect.
                 ReadStep::Report(bad) if bad.damage == Damage::Missing => {}
                 ReadStep::Report(bad) => client.shared.report(self.part.file, &bad),
-                // The ordinary way finds out more.
+                // The normal read path investigates further.
                 ReadStep::Lost(_) => {}
             }
         }
@@ -254,7 +257,7 @@ impl BatchedSpan {
 }
 
 impl ManyReader {
-    /// The next file, in the order asked for; `None` after the last one.
+    /// Returns the next file in the requested order, or `None` after the last file.
     pub async fn next(&mut self) -> Option<Result<ReadFile>> {
         loop {
             self.go_on().await;
@@ -269,7 +272,7 @@ impl ManyReader {
         }
     }
 
-    /// Keeps windows in flight, and files opened for the one after.
+    /// Keeps up to `WINDOWS_IN_FLIGHT` windows in flight, and opens the files for the following window.
     async fn go_on(&mut self) {
         while self.windows.len() < WINDOWS_IN_FLIGHT {
             if self.opened.is_empty() {

@@ -38,11 +38,13 @@ use crate::{Client, Directory};
 pub use pieces::Piece;
 pub use resume::Beginning;
 
-/// Chunks that are shorter on average are copied together, since each may keep a whole cell in memory.
+/// If chunks are shorter than this on average, they are copied into one buffer, because each chunk may keep a
+/// whole cell in memory.
 const CHUNK_BYTES_MIN: usize = 128 << 10;
 
-/// An open file. Files never change, so it always reads the same version, whatever happens to the name. That version is
-/// [in use](Client::use_file) until the reader, its clones and its streams are dropped.
+/// An open file. File contents are immutable, so the reader always reads the same version, whatever happens
+/// to the name. That version is [in use](Client::use_file) until the reader, its clones and its streams are
+/// dropped.
 #[derive(Debug, Clone)]
 pub struct FileReader {
     open: Arc<Open>,
@@ -56,7 +58,8 @@ pub(crate) struct Open {
     areas: Vec<u64>,
     is_from_memory: bool,
     ahead: Ahead,
-    /// When the file was held for the last time, or opened. `None` if it must be held at once.
+    /// When the file was last protected from collection by `hold`, or when it was opened. `None` if the file
+    /// must be protected immediately.
     held: Mutex<Option<Instant>>,
     in_use: OnceLock<InUse>,
 }
@@ -80,7 +83,8 @@ impl Client {
             let walked = self.walk(start, path, want, what).await?;
             let reader = FileReader::new(self, walked.inode, walked.opened(), what, Arc::default())?;
             if !at.is_unset() && !self.shared.map().has_level_needs {
-                // What was there then may be collected at any moment. From level 4 on, a file that stays open is reported as in use.
+                // A historical version may be collected at any moment, so hold it immediately. From level 4
+                // on, a file that stays open is reported as in use instead.
                 *reader.open.held.lock() = None;
             }
             reader.hold();
@@ -88,13 +92,13 @@ impl Client {
         })
     }
 
-    /// As [`Client::open`], by inode.
+    /// Like [`Client::open`], but takes an inode.
     pub async fn open_inode(&self, file: InodeId) -> Result<FileReader> {
         self.at(Time::ZERO).open_inode(file).await
     }
 
-    /// All spans of a file, which say how it is stored. Those of a file with [pieces](Client::pieces) have only the bytes that it does
-    /// not borrow.
+    /// Returns all spans of a file, which describe how it is stored. For a file with
+    /// [pieces](Client::pieces), the spans contain only the bytes that the file does not borrow.
     pub async fn spans(&self, file: InodeId) -> Result<Vec<Span>> {
         self.spans_of(file, false).await
     }
@@ -129,7 +133,8 @@ impl View {
         self.client.open_from(&Start::root(), path, self.at, &what).await
     }
 
-    /// Its contents are the same at every instant, its attributes are not.
+    /// Opens a file by inode. The contents are the same at every instant, but the attributes are taken from
+    /// this view's instant.
     pub async fn open_inode(&self, file: InodeId) -> Result<FileReader> {
         self.client.open_from(&Start::at(file), Path::default(), self.at, &format!("inode {file}")).await
     }
@@ -149,8 +154,8 @@ impl Directory {
         self.at(Time::ZERO).open(name).await
     }
 
-    /// The attributes of what a name leads to, which is also opened with the same request if it is a file. A damaged file may be returned
-    /// without a reader.
+    /// Looks up a name and returns its attributes. If the name points to a file, also opens the file in the
+    /// same request. A damaged file may be returned without a reader.
     pub async fn lookup_and_open(&self, name: impl AsRef<[u8]>) -> Result<(Metadata, Option<FileReader>)> {
         let what = self.what(name.as_ref());
         let path = Path::default().join(check_name(name.as_ref(), &what)?);
@@ -168,7 +173,7 @@ impl Directory {
 }
 
 impl Reached {
-    /// The file at which the walk has ended, if it was to be opened.
+    /// Takes a reader for the file at which the walk ended, if the walk was asked to open it.
     pub fn take_reader(&mut self) -> Result<Option<FileReader>> {
         let client = &self.directory.client;
         let inode = self.inode;
@@ -179,7 +184,7 @@ impl Reached {
 }
 
 impl FileReader {
-    /// Whether it was in all of these areas when it was opened.
+    /// Returns whether the file was in all of these areas when it was opened.
     pub(crate) fn is_in(&self, areas: &[u64]) -> bool {
         areas.iter().all(|area| self.open.areas.contains(area))
     }
@@ -197,7 +202,7 @@ impl FileReader {
         let attributes = opened.attributes.clone().ok_or_else(|| ClientError::not_found(what))?;
         let grows_from = optional(attributes.grows_from).unwrap_or(inode);
         let areas = attributes.areas.clone();
-        // An answer from memory has neither spans nor pieces. The first read asks for them.
+        // A reply served from memory has neither spans nor pieces. The first read fetches them.
         let lacks_pieces = attributes.own_size.is_some() && opened.composed.is_none();
         let is_from_memory = attributes.size > 0 && opened.spans.is_empty() && opened.composed.is_none();
         let metadata = Metadata::from_wire(inode, attributes)?;
@@ -212,7 +217,7 @@ impl FileReader {
         if !lacks_pieces {
             catalog.lock().add_file(inode, opened).map_err(|error| reading.corrupt(error.to_string()))?;
         }
-        // What is there now is kept for an hour after it is deleted.
+        // A file that currently exists is kept for an hour after it is deleted, so it counts as just held.
         let held = Mutex::new(Some(Instant::now()));
         let open = Open {
             resolver: Resolver { reading, catalog },
@@ -227,7 +232,8 @@ impl FileReader {
         Ok(FileReader { open: Arc::new(open) })
     }
 
-    /// Where all its bytes are, if that came with it and it has no holes.
+    /// Returns the locations of all the file's bytes, if they are known without a request and the file has no
+    /// holes.
     pub(crate) fn known_spans(&self) -> Option<Vec<SpanRange>> {
         let extents =
             self.open.resolver.catalog.lock().extents(&[(self.inode(), 0..self.size())], EXTENTS_MAX);
@@ -235,19 +241,20 @@ impl FileReader {
         extents.iter().map(|extent| extent.stored().cloned()).collect()
     }
 
-    /// Also holds the file.
+    /// Returns the file's resolver, and protects the file from collection.
     pub(crate) fn resolver(&self) -> &Resolver {
         self.open.hold();
         &self.open.resolver
     }
 
-    /// The first of a line of versions in which each [only appends](crate::FileWriter::only_appends) to the one before. It may be this
-    /// file. Of two versions of one line, the longer begins with the shorter.
+    /// Returns the first version in a chain of versions in which each [only
+    /// appends](crate::FileWriter::only_appends) to its predecessor. That may be this file itself. Given two
+    /// versions in the same chain, the shorter version is a prefix of the longer.
     pub fn grows_from(&self) -> InodeId {
         self.open.grows_from
     }
 
-    /// Whether this file begins with all bytes of `other`, as far as their CRCs tell. It reads one cell at most.
+    /// Returns whether `other` is a prefix of this file, judging by their CRCs. Reads at most one cell.
     pub fn begins_with<'a>(&'a self, other: &'a FileReader) -> BoxFuture<'a, Result<bool>> {
         Box::pin(async move {
             let size = other.size();
@@ -255,7 +262,8 @@ impl FileReader {
         })
     }
 
-    /// Whether a hold has answered its open, so that the first read asks where its bytes are.
+    /// Returns whether the open was served from a hold, in which case the first read has to look up the
+    /// file's spans.
     #[doc(hidden)]
     pub fn is_from_memory(&self) -> bool {
         self.open.is_from_memory
@@ -273,15 +281,16 @@ impl FileReader {
         self.open.metadata.size
     }
 
-    /// Keeps the file from being collected for an hour, even if it has lost its name. Reads do so, too, so only a reader that is idle
-    /// for longer needs this. Sends no request if the last one was less than half an hour ago.
+    /// Protects the file from garbage collection for an hour, even if it has lost its name. Reads do this
+    /// too, so only a reader that is idle for longer needs to call it. Sends no request if the previous
+    /// request was less than half an hour ago.
     pub fn hold(&self) {
         self.open.hold();
     }
 
-    /// Up to `length` bytes at `offset`; fewer only at the end of the file. If reads continue where the last
-    /// one stopped, the file is read ahead of them ([`crate::Options::read_ahead`]). Any other read fetches
-    /// little more than the bytes it asks for.
+    /// Reads up to `length` bytes at `offset`, and returns fewer only at the end of the file. Sequential
+    /// reads trigger read-ahead ([`crate::Options::read_ahead`]). Any other read fetches little more than the
+    /// requested bytes.
     pub fn read_at<'a>(&'a self, offset: u64, length: usize) -> BoxFuture<'a, Result<Bytes>> {
         Box::pin(async move {
             match self.open.ahead.serve(&self.open, offset, length).await {
@@ -291,12 +300,13 @@ impl FileReader {
         })
     }
 
-    /// As [`FileReader::read_at`], but never reads ahead. For callers that do so themselves.
+    /// Like [`FileReader::read_at`], but never reads ahead. Intended for callers that do their own
+    /// read-ahead.
     pub fn read_part<'a>(&'a self, offset: u64, length: usize) -> BoxFuture<'a, Result<Bytes>> {
         Box::pin(self.read_exactly(offset, length))
     }
 
-    /// As [`FileReader::read_part`], but the bytes are not copied into one buffer.
+    /// Like [`FileReader::read_part`], but avoids copying the bytes into one buffer.
     #[doc(hidden)]
     pub fn read_chunks<'a>(&'a self, offset: u64, length: usize) -> BoxFuture<'a, Result<Vec<Bytes>>> {
         Box::pin(async move {
@@ -306,7 +316,7 @@ impl FileReader {
         })
     }
 
-    /// Nothing but the cells needed.
+    /// Reads a range, fetching only the cells that it needs.
     pub(crate) async fn read_exactly(&self, offset: u64, length: usize) -> Result<Bytes> {
         self.chunks(offset, length).await.map(join)
     }
@@ -317,7 +327,7 @@ impl FileReader {
         Ok(chunks.into_iter().map(Chunk::into_bytes).collect())
     }
 
-    /// The whole file; `Invalid` if it is longer than `limit`.
+    /// Reads the whole file. Fails with `Invalid` if the file is longer than `limit`.
     pub fn read_all<'a>(&'a self, limit: u64) -> BoxFuture<'a, Result<Bytes>> {
         Box::pin(async move {
             if self.size() > limit {
@@ -337,13 +347,13 @@ impl FileReader {
         })
     }
 
-    /// Reads the file in order from `offset`. From 0, the CRC of the whole file is checked at the end.
+    /// Streams the file from `offset`. If `offset` is 0, the CRC of the whole file is checked at the end.
     pub fn stream(&self, offset: u64) -> FileStream {
         let offset = offset.min(self.size());
         FileStream::new(self.open.clone(), offset)
     }
 
-    /// As [`FileReader::stream`], for a range. Nothing after its end is fetched.
+    /// Like [`FileReader::stream`], for a range. Nothing after the end of the range is fetched.
     pub fn stream_part(&self, range: Range<u64>) -> FileStream {
         self.stream(range.start).until(range.end)
     }
@@ -366,8 +376,8 @@ impl FileReader {
         Ok(written)
     }
 
-    /// Writes the whole file to a file of this host that is open for writing, which is the fastest way. Long
-    /// zeros that are appended to it become holes.
+    /// Writes the whole file to a local file that is open for writing. This is the fastest way to copy a
+    /// file. Long runs of zeros that are appended to the local file become holes.
     pub fn copy_to_file<'a>(
         &'a self,
         output: File,
@@ -378,7 +388,7 @@ impl FileReader {
 }
 
 impl Open {
-    /// The same file, opened once more.
+    /// Returns a second handle to the same file, with its own read-ahead state.
     pub fn twin(&self) -> Open {
         Open {
             areas: self.areas.clone(),
@@ -392,11 +402,12 @@ impl Open {
         }
     }
 
-    /// Holds the file if that was long ago. The file may have lost its name, and the collector leaves held files.
+    /// Marks the file as in use, and renews its hold if half of `HOLD` has passed. The file may have lost its
+    /// name, and the collector skips held files.
     fn hold(&self) {
         self.in_use.get_or_init(|| self.resolver.reading.client.use_file(self.metadata.inode));
         let mut held = self.held.lock();
-        // Nothing is collected before all hosts are upgraded.
+        // The collector removes no files until all hosts are upgraded, so no hold is needed before then.
         if held.is_some_and(|held| held.elapsed() < HOLD / 2)
             || !self.resolver.reading.client.shared.map().has_level_past
         {
@@ -416,7 +427,8 @@ impl Open {
         self.resolver.reading.corrupt(what)
     }
 
-    /// Every cell was checked before. This checks that they are the whole file, in the right order.
+    /// Verifies the CRC of the whole file. Each cell has already been verified, so this checks that the cells
+    /// make up the whole file, in the right order.
     pub fn check_crc(&self, found: u32) -> Result<()> {
         let expected = self.metadata.crc.unwrap_or_default();
         if found != expected {

@@ -1,4 +1,5 @@
-//! The shell of [`Reservations`](eggs_client_core::reservations::Reservations): it reserves places and gives them back, in the background.
+//! The I/O driver for [`Reservations`](eggs_client_core::reservations::Reservations). It reserves and
+//! releases places in the background.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -14,11 +15,12 @@ use tokio::time::sleep;
 use crate::connection::ask::Deadline;
 use crate::connection::shared::Shared;
 
-/// For a shard to answer. A client that closes waits for this, and places that it does not know of only expire later.
+/// Timeout for a shard's reply. A closing client waits this long, and reserved places that it never learns of
+/// simply expire later.
 const PATIENCE: Duration = Duration::from_secs(3);
 
 impl Shared {
-    /// Places for a file that is about to be written in `directory`, if some are in stock.
+    /// Takes reserved places for a file that is about to be written in `directory`, if any are in stock.
     pub fn take_places(
         self: &Arc<Self>,
         kind: Kind,
@@ -42,7 +44,7 @@ impl Shared {
         taken.reservation
     }
 
-    /// Places of this kind could not be used.
+    /// Records that places of this kind could not be used, and releases the unused ones.
     pub fn places_failed(self: &Arc<Self>, kind: Kind) {
         let unused = self.reservations.lock().failed(kind);
         self.give_back_soon(unused);
@@ -53,7 +55,8 @@ impl Shared {
         self.give_back(unused).await;
     }
 
-    /// A failure is not reported, because writers do without reservations, and then meet its cause themselves.
+    /// Reserves more places. Failures are ignored, because writers can work without reservations, and then
+    /// run into the cause themselves.
     async fn reserve_places(self: Arc<Self>, kind: Kind, directory: InodeId, count: usize) {
         let ops = vec![kind.request(directory); count];
         let results =
@@ -85,7 +88,8 @@ impl Shared {
     }
 }
 
-/// Ends once `last` is used or given back, or with the client.
+/// Periodically releases idle reservations. Stops once `last` has been used or released, or the client is
+/// dropped.
 async fn give_back_when_idle(client: Weak<Shared>, kind: Kind, last: InodeId) {
     loop {
         sleep(IDLE / 2).await;

@@ -1,5 +1,5 @@
-//! Finds and reads the bytes of files, in their own spans or through their pieces: fetches what a [`Catalog`] needs, and asks again
-//! if blocks have moved or a lender is gone.
+//! Locates and reads the bytes of files, in their own spans or through their pieces. Fetches what a
+//! [`Catalog`] needs, and retries if blocks have moved or a lender was deleted.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
@@ -19,22 +19,22 @@ use parking_lot::Mutex;
 use crate::contents::span_reader::SpanReader;
 use crate::error::{ClientError, Result};
 
-/// How often a read begins again because its bytes have moved.
+/// Maximum number of times that a read restarts because its bytes have moved.
 const MOVES_MAX: u32 = 8;
-/// Requests to shards, or reads of spans, that one call makes at the same time.
+/// Maximum number of concurrent shard requests, or span reads, in one call.
 const IN_FLIGHT: usize = 8;
-/// Extents that are looked up at once.
+/// Maximum number of extents in one lookup.
 pub(crate) const EXTENTS_MAX: usize = 256;
-/// Bytes that a caller reads at once if it does not keep them.
+/// Batch size for callers that do not keep the bytes that they read.
 pub(crate) const BATCH_BYTES: u64 = 8 << 20;
 
 /// Ranges of files that are still to be read.
 pub(crate) type Ranges = VecDeque<(InodeId, Range<u64>)>;
 
-/// A part of what was read.
+/// A part of the result of a read.
 #[derive(Debug)]
 pub(crate) enum Chunk {
-    /// With their CRC, if they are a cell, which has been compared with it.
+    /// Bytes, with their CRC if they are a whole cell that has been verified against that CRC.
     Bytes(Bytes, Option<u32>),
     Hole(u64),
 }
@@ -63,7 +63,7 @@ impl Chunk {
     }
 }
 
-/// Reads for one open file. Later versions of that file may share its catalog.
+/// Performs the reads of one open file. Later versions of that file may share its catalog.
 #[derive(Debug, Clone)]
 pub(crate) struct Resolver {
     pub reading: SpanReader,
@@ -71,7 +71,7 @@ pub(crate) struct Resolver {
 }
 
 enum Setback {
-    /// The catalog is out of date. The error is for the case that this does not end.
+    /// The catalog is out of date. The error is returned if the retries run out.
     Stale(ClientError),
     Failed(ClientError),
 }
@@ -79,7 +79,7 @@ enum Setback {
 type Attempt<T = ()> = Result<T, Setback>;
 
 impl Resolver {
-    /// Puts a question to the catalog until it has all that it needs.
+    /// Runs a query on the catalog, fetching what the catalog lacks until the query succeeds.
     pub async fn ask<T>(&self, mut question: impl FnMut(&mut Catalog) -> Result<T, Lack>) -> Result<T> {
         if self.reading.moved.swap(false, Ordering::Relaxed) {
             self.catalog.lock().forget();
@@ -109,7 +109,8 @@ impl Resolver {
         self.ask(|catalog| catalog.sum(self.reading.file, length)).await
     }
 
-    /// The spans of any files that store a range of the open file, each once, in the order of their first use.
+    /// Returns the spans, in any file, that store a range of the open file. Each span appears once, in order
+    /// of first use.
     pub async fn spans(&self, mut range: Range<u64>) -> Result<Vec<(InodeId, Arc<StoredSpan>)>> {
         let mut spans = Vec::new();
         let mut seen = BTreeSet::new();
@@ -141,7 +142,7 @@ impl Resolver {
         Ok(!self.ask(|catalog| catalog.pieces(self.reading.file)).await?.is_empty())
     }
 
-    /// A range inside the open file.
+    /// Reads a range that lies inside the open file.
     pub async fn read(&self, range: Range<u64>) -> Result<Vec<Chunk>> {
         let mut ranges = Ranges::from([(self.reading.file, range)]);
         let mut read = Vec::new();
@@ -151,7 +152,8 @@ impl Resolver {
         Ok(read)
     }
 
-    /// Reads the beginning of `ranges`, with at most `bytes_max` beside holes, and takes it off them.
+    /// Reads up to `bytes_max` bytes, not counting holes, from the start of `ranges`, and removes the part
+    /// that was read from `ranges`.
     pub fn read_some<'a>(
         &'a self,
         ranges: &'a mut Ranges,
@@ -234,7 +236,7 @@ impl Resolver {
         stream::iter(requests).buffer_unordered(IN_FLIGHT).try_collect().boxed()
     }
 
-    /// Opens as many of the files as one reply has room for.
+    /// Opens as many of the files as fit in one reply.
     async fn open(&self, shard: ShardId, files: Vec<u64>) -> Attempt {
         let page = self.reading.client.open_page(shard, &files).await;
         let page = page.map_err(|error| Setback::Failed(error.on(&self.reading.what)))?;
@@ -263,7 +265,8 @@ impl Resolver {
         self.catalog.lock().add_spans(file, offset, page).map_err(|error| self.unusable(&error))
     }
 
-    /// A lender can go once its borrower is restriped, and its ticket can end.
+    /// Classifies an error from a shard. An error about a lender means that the catalog is stale: a lender
+    /// can be deleted once its borrower is restriped, and its ticket can expire.
     fn refused(&self, file: InodeId, error: ClientError) -> Setback {
         if (error.is_not_found() || error.is_outside_grants()) && file != self.reading.file {
             Setback::Stale(ClientError::of(ShardError::NoLender, &self.reading.what))
@@ -282,7 +285,7 @@ impl Resolver {
     }
 }
 
-/// Ends the extents after `bytes` that are stored.
+/// Truncates the extents after `bytes` stored bytes, not counting holes.
 fn shorten(extents: &mut Vec<Extent>, mut bytes: u64) {
     extents.retain_mut(|extent| {
         let has_room = bytes > 0;

@@ -1,5 +1,5 @@
-//! Reads what one span has: makes the fetches of the plan, hedges late ones, and tries again after failures
-//! (CL-1, CL-2, CL-13).
+//! Reads from one span: runs the planned fetches, hedges late fetches, and retries after failures (CL-1,
+//! CL-2, CL-13).
 
 mod hedging;
 mod parts;
@@ -27,19 +27,19 @@ use crate::contents::fetching::Fetching;
 use crate::error::{ClientError, Refusal, Result};
 use crate::metrics::Kind;
 
-/// The most fetches of one read that are reported. Later ones are left out.
+/// Maximum number of fetches that are recorded for one read. Later fetches are omitted.
 const FETCHES_TOLD_MAX: usize = 100_000;
 
 /// The part of a span to read.
 #[derive(Debug, Clone)]
 pub(crate) enum Wanted {
-    /// Bytes, counted from its beginning.
+    /// A byte range, relative to the start of the span.
     Bytes(Range<u32>),
     /// The cells of one block in some stripes.
     Block(usize, Range<usize>),
 }
 
-/// One fetch that a read made ([`Client::explain`]).
+/// A record of one fetch made by a read ([`Client::explain`]).
 #[derive(Debug, Clone)]
 pub struct FetchTold {
     /// The offset of the span in the file.
@@ -53,16 +53,16 @@ pub struct FetchTold {
     /// When the fetch began, counted from the beginning of the read.
     pub started: Duration,
     pub took: Duration,
-    /// Whether it took so long that other blocks were fetched, too.
+    /// Whether the fetch took so long that it was hedged by fetching other blocks.
     pub late: bool,
     pub end: FetchEnd,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FetchEnd {
-    /// It was answered.
+    /// The fetch succeeded.
     Came,
-    /// The read ended before it was answered.
+    /// The read finished before the fetch did.
     GivenUp,
     Missing,
     Corrupt,
@@ -82,28 +82,29 @@ impl Listener {
     }
 }
 
-/// What a reader of spans needs to know about the file.
+/// Reads the spans of one file.
 #[derive(Debug, Clone)]
 pub(crate) struct SpanReader {
     pub client: Client,
     pub file: InodeId,
-    /// The file is read for one that borrows from it. So if it is gone, the bytes are elsewhere.
+    /// Whether the file is being read on behalf of a borrower. If so, and the file has been deleted, the
+    /// bytes have moved elsewhere.
     pub is_lender: bool,
-    /// Whether the registry is told of bad blocks.
+    /// Whether bad blocks are reported to the registry.
     pub reports: bool,
-    /// Whether the host's cache is asked and filled, if the client has one.
+    /// Whether the host's cache is read and filled, if the client has a cache.
     pub uses_cache: bool,
     /// The path, for messages.
     pub what: Arc<str>,
     pub listener: Option<Arc<Listener>>,
-    /// Set if blocks were found to be elsewhere by now, so that what is known of the spans must be forgotten.
+    /// Set when blocks turn out to have moved, which means that the cached spans must be discarded.
     pub moved: Arc<AtomicBool>,
-    /// How long to try again when block services do not answer.
+    /// How long to retry when block services do not respond.
     pub patience: Duration,
 }
 
 struct Attempt {
-    /// The bytes, or which blocks are lacking, in words.
+    /// The bytes, or a description of the blocks that are unavailable.
     read: Result<Vec<Bytes>, String>,
     /// The block services that did not answer.
     away: Vec<BlockServiceId>,
@@ -111,7 +112,7 @@ struct Attempt {
     missing: Vec<BadBlock>,
 }
 
-/// Fetches of one attempt, kept if the caller wants a report.
+/// Tracks the fetches of one attempt, and passes them to the listener if the caller wants a report.
 struct Told<'a> {
     listener: Option<&'a Listener>,
     span: u64,
@@ -137,10 +138,12 @@ impl SpanReader {
         ClientError::Corrupt { file: self.file, path: self.what.to_string(), what }
     }
 
-    /// Reads from the span. Block services that do not answer may be back soon, so if there are too few
-    /// blocks because of them, this tries again for as long as it has patience, unless another read has just
-    /// waited for them in vain. `None`: the span's blocks are elsewhere by now (repaired, or stored another
-    /// way), and too few are left where they were. Then the span must be looked up again.
+    /// Reads from the span. If too few blocks are available because block services do not respond, retries
+    /// for up to `patience`, since they may be back soon. Does not retry if another read has just timed out
+    /// waiting for the same services.
+    ///
+    /// Returns `None` if the span's blocks have moved (through repair or re-encoding) and too few remain at
+    /// the old locations. The caller must then look up the span again.
     pub fn read<'a>(
         &'a self,
         span: &'a Arc<StoredSpan>,
@@ -165,7 +168,8 @@ impl SpanReader {
                 }
                 let (missing, away) = match attempt.read {
                     Ok(pieces) => {
-                        // The report runs in the background, since no caller needs its result. One report is enough.
+                        // The report runs in the background, since no caller needs its result. One report is
+                        // enough.
                         let new = |bad: &BadBlock| !shared.is_reported(bad.service.0, bad.block.0);
                         if attempt.missing.iter().any(new) {
                             let reading = self.clone();
@@ -177,7 +181,7 @@ impl SpanReader {
                         return Ok(Some(pieces));
                     }
                     Err(_) if self.find_out(span, &attempt.missing).await? => return Ok(None),
-                    // The question has brought tickets that were missing, or had ended.
+                    // The lookup returned tickets that were missing or had expired, so retry.
                     Err(_) if self.tickets(span) != shown && started.elapsed() < self.patience => continue,
                     Err(missing) => (self.name_disks(span, missing), attempt.away),
                 };
@@ -202,16 +206,16 @@ impl SpanReader {
         })
     }
 
-    /// Whether the span is in other blocks by now. If not, blocks that are missing need repair. If no host answers, the span is
-    /// assumed to be where it was.
+    /// Returns whether the span has moved to other blocks. If it has not, reports the `missing` blocks for
+    /// repair. If no host replies, the span is assumed not to have moved.
     ///
     /// # Errors
-    /// If the cluster does not let this client in any more: then no block service answers either.
+    /// Fails if the cluster no longer admits this client, in which case no block service would reply either.
     async fn find_out(&self, span: &StoredSpan, missing: &[BadBlock]) -> Result<bool> {
         let Body::Blocks { blocks, .. } = &span.body else { return Ok(false) };
         let page = match self.client.span_page(self.file, span.offset).await {
             Ok(page) => page.spans,
-            // A ticket for a lender comes again with the pieces that name it.
+            // A new ticket for a lender comes with the pieces that refer to it, so treat the span as moved.
             Err(error) if self.is_lender && (error.is_not_found() || error.is_outside_grants()) => Vec::new(),
             Err(error) if error.refusal() == Some(Refusal::PermissionDenied) => {
                 return Err(error.on(&self.what));
@@ -247,7 +251,7 @@ impl SpanReader {
         }
     }
 
-    /// `late`: a block service that has just kept this read waiting.
+    /// Makes one attempt to read the span. `late` is a block service that has just kept this read waiting.
     async fn read_once(
         &self,
         span: &Arc<StoredSpan>,
@@ -268,7 +272,7 @@ impl SpanReader {
         let mut told = Told { listener: self.listener.as_deref(), span: span.offset, fetches: Vec::new() };
         let mut events = FuturesUnordered::new();
         let mut watch = Watch::new(shared);
-        // An object has no other block to ask for.
+        // A span in a bucket is a single object, so there is no other block to hedge with.
         let hedges = shared.options.hedge && span.storage_class != CLASS_CLOUD;
         let mut away = Vec::new();
         let mut missing = Vec::new();
@@ -314,7 +318,8 @@ impl SpanReader {
         }
     }
 
-    /// Counts late fetches against their services, once it is clear that the read has had to do without them.
+    /// Records late fetches against their block services, once it is clear that the read had to do without
+    /// them.
     fn note_late(&self, fetches: impl Iterator<Item = Fetch>) {
         let shared = &self.client.shared;
         for fetch in fetches {
@@ -370,7 +375,7 @@ impl Told<'_> {
         self.tell(fetch, started, late, end);
     }
 
-    /// What came was not what was written.
+    /// Marks a completed fetch as corrupt, because the bytes received differ from the bytes written.
     fn corrupt(&self, bad: &BadBlock) {
         let Some(listener) = self.listener.filter(|_| bad.damage == Damage::Corrupt) else { return };
         let mut fetches = listener.fetches.lock();

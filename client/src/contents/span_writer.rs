@@ -1,5 +1,6 @@
-//! Writes the blocks of one span, all at once, and has the shard place those elsewhere that fail or whose host is silent (CL-5, CL-20).
-//! If the disks do not take the span as it is, it is sent again: in another layout, or to a bucket.
+//! Writes the blocks of one span concurrently. If a block fails or its host is unresponsive, the shard places
+//! it elsewhere (CL-5, CL-20). If the disks do not accept the span as it is, the span is resent in another
+//! layout, or to a bucket.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -22,18 +23,22 @@ use crate::connection::shared::Shared;
 use crate::contents::blocks_together::{Ended, Parcel};
 use crate::error::{ClientError, Refusal, Result};
 
-/// How often to ask for places again if those that the leader chose do not fit any more.
+/// Maximum number of requests for replacement places, in case the places chosen by the leader no longer fit.
 const REPLACE_TRIES: usize = 4;
-/// How often a span is sent again. Each disk that fails may take two tries: one to learn the next layout, and one to write it.
+/// Maximum number of times that a span is resent. Each failed disk may take two tries: one to learn the next
+/// layout, and one to write it.
 const TRIES_MAX: usize = 12;
-/// How often a span goes back to disks that have failed, because the others are too few. The shard is waited for each time, and by then
-/// it knows whether those disks are down, and may choose less parity.
+/// Maximum number of times that a span returns to failed disks because too few other disks remain. Each time
+/// involves a wait for the shard, which by then knows whether those disks are down, and may choose less
+/// parity.
 const RETURNS_MAX: usize = 2;
-/// Shards learn within this time that a disk is full. Until then, each further span would leave its other blocks as garbage.
+/// Pause after hitting a full disk, within which the shards learn that the disk is full. Until then, each
+/// further span would leave its other blocks as garbage.
 const FULL_DISK_PAUSE: Duration = Duration::from_secs(2);
-/// The next request of a writer certifies its last span, unless it pauses for this long.
+/// Idle time after which a span is certified by a separate request. Normally the writer's next request
+/// certifies its last span.
 const PAUSE: Duration = Duration::from_secs(1);
-/// Between two tries of a span to join its file.
+/// Maximum pause between two attempts to join a span to its file.
 const PAUSE_MAX: Duration = Duration::from_secs(4);
 
 pub(crate) struct SpanWriter {
@@ -41,7 +46,7 @@ pub(crate) struct SpanWriter {
     pub file: InodeId,
     pub cookie: u64,
     pub what: Arc<str>,
-    /// Of the span in the file.
+    /// The offset of the span in the file.
     pub offset: u64,
 }
 
@@ -52,16 +57,17 @@ pub(crate) struct Written {
     pub avoid: Vec<u64>,
 }
 
-/// What a span does about a host that is far behind.
+/// How a span treats a host that is far behind.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum SlowHost {
     Avoided,
-    /// Without it the span would go to the bucket.
+    /// The host is used anyway, because the span would otherwise go to the bucket.
     Needed,
 }
 
 impl SpanWriter {
-    /// `unsent`: blocks that the machine has asked for already.
+    /// Writes the span. `unsent` contains blocks that `machine` has already requested but that have not been
+    /// sent.
     pub async fn run(
         &self,
         mut machine: WriteSpan,
@@ -98,7 +104,7 @@ impl SpanWriter {
         Ok(Written { proofs: outcome?, encoded, avoid })
     }
 
-    /// Gives up the span in progress, if there is one, and asks for places for this one.
+    /// Abandons the span in progress, if there is one, and requests places for `encoded` instead.
     async fn place_instead(&self, encoded: &Encoded, blocks: &pb::NewBlocks) -> Result<WriteSpan> {
         let body = Some(pb::new_span::Body::Blocks(blocks.clone()));
         let span = Some(pb::NewSpan { offset: self.offset, size: encoded.size, crc: encoded.crc, body });
@@ -113,7 +119,8 @@ impl SpanWriter {
         WriteSpan::answered(blocks, &eden_reply(result, &self.what)?).map_err(ClientError::protocol)
     }
 
-    /// Begins the span again without a slow host. `None`: it needs that host, so its blocks keep their places.
+    /// Restarts the span without a slow host. Returns `None` if the span needs that host, in which case its
+    /// blocks keep their places.
     async fn place_around(
         &self,
         machine: &WriteSpan,
@@ -128,7 +135,7 @@ impl SpanWriter {
         }
     }
 
-    /// Returns the proofs.
+    /// Writes all blocks of the span, and returns their proofs.
     async fn write_all(
         &self,
         machine: &mut WriteSpan,
@@ -140,7 +147,8 @@ impl SpanWriter {
         let mut writing = FuturesUnordered::new();
         let mut look = pin!(sleep(LOOK_EVERY));
         machine.silent(self.shared.silent_disks());
-        // An eden file lists only so many replaced blocks, and a long one needs them for failures.
+        // Only the first span moves away from a slow host. An eden file can list only a limited number of
+        // replaced blocks, and a long file needs them for failures.
         let may_leave = self.offset == 0 && slow_host == SlowHost::Avoided;
         let mut race = Race::new(&self.shared, encoded.layout);
         if may_leave {
@@ -158,7 +166,7 @@ impl SpanWriter {
                 Some(WriteStep::Replace { indexes, avoid }) => {
                     let mut result = self.replace(machine, &indexes, &avoid).await?;
                     if is_refused(&result, ShardError::NoBlockServices) && !machine.is_fitted() {
-                        // Nowhere else: perhaps those that failed are back.
+                        // No other disks are available, so try the failed disks again in case they are back.
                         result = self.replace(machine, &indexes, &[]).await?;
                     }
                     self.replaced(machine, result)?;
@@ -223,8 +231,9 @@ impl SpanWriter {
         Ok(proofs)
     }
 
-    /// Certifies a span after a pause, so that the cluster counts it in what it can lose (SH-24). The writer does so again, so a
-    /// refusal matters only if the span is aside: then those before it may not have joined the file yet.
+    /// Certifies a span after a pause, so that the cluster includes it when counting how many losses it can
+    /// survive (SH-24). The writer certifies the span again, so a rejection only matters for a staged span,
+    /// whose predecessors may not have joined the file yet.
     pub async fn certify_later(self, certify: pb::CertifySpan, joins: Option<pb::JoinedFile>) {
         let SpanWriter { file: InodeId(file), cookie, .. } = self;
         let certify = Some(certify);
@@ -261,7 +270,7 @@ impl SpanWriter {
                 tracing::warn!(file = %self.file, block = %block.block, block_service = %block.service, %why, "block not written; placing it elsewhere");
                 machine.failed(block.index, block.attempt, why);
             }
-            // It has moved meanwhile.
+            // The block has been placed elsewhere in the meantime.
             Err(_) => {}
         }
     }
@@ -279,7 +288,7 @@ impl SpanWriter {
             if !is_refused(&result, ShardError::Changed) {
                 break;
             }
-            // Another block of the span was moved meanwhile, because its disk is being emptied.
+            // Retry: another block of the span was moved in the meantime, because its disk is being drained.
             result = ask().await?;
         }
         Ok(result)

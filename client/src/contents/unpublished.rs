@@ -1,5 +1,5 @@
-//! Files that this client has begun and not published (CL-15). Their deadlines are extended while their
-//! writers live, and they are given up when the writers are gone.
+//! Tracks the files that this client has started but not published (CL-15). Their deadlines are extended
+//! while their writers exist, and the files are abandoned when the writers are dropped.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -17,24 +17,25 @@ use crate::Client;
 use crate::connection::shared::Shared;
 use crate::error::{ClientError, Result};
 
-/// Shards that are asked at the same time: one that is silent does not hold up the files of the others.
+/// Number of shards that are contacted concurrently, so that an unresponsive shard does not delay the files
+/// on other shards.
 const SHARDS_IN_FLIGHT: usize = 16;
 
-/// Files being written on one shard, with their cookies. On drop, the unpublished ones are given up, unless they are
-/// left for another process to continue.
+/// Files being written on one shard, with their cookies. On drop, the unpublished files are abandoned, unless
+/// they were left for another process to resume.
 #[derive(Debug)]
 pub(crate) struct Unpublished {
     shared: Arc<Shared>,
     shard: ShardId,
     files: BTreeMap<InodeId, u64>,
     left: bool,
-    /// Writers are dropped on any thread.
+    /// The runtime that abandons the files, stored because a writer may be dropped on any thread.
     runtime: Handle,
 }
 
 impl Unpublished {
-    /// Has a shard begin files. Returns a result for each operation. The request continues if its writer is
-    /// dropped meanwhile, so that files that the shard has begun for no writer are given up too.
+    /// Starts files on a shard, and returns a result for each operation. The request continues even if the
+    /// writer is dropped, so that files which no longer have a writer are abandoned too.
     pub async fn begin(
         shared: &Arc<Shared>,
         shard: ShardId,
@@ -45,7 +46,7 @@ impl Unpublished {
             .await
     }
 
-    /// The same for any write that begins files.
+    /// Like `begin`, for any write that starts files.
     pub async fn begun_by(
         shared: &Arc<Shared>,
         shard: ShardId,
@@ -68,14 +69,15 @@ impl Unpublished {
         asking.await.map_err(|error| ClientError::local("files to write", std::io::Error::other(error)))?
     }
 
-    /// A file that another writer has left. The caller pushes its deadline out with a request at `asked`.
+    /// Adopts a file that another writer has left. The caller extends the file's deadline with a request at
+    /// the time `asked`.
     pub fn again(shared: &Arc<Shared>, file: InodeId, cookie: u64, asked: Duration) -> Result<Unpublished> {
         let mut begun = Unpublished::of(shared, file, cookie, asked)?;
         begun.leave();
         Ok(begun)
     }
 
-    /// A file that has begun before it got this writer.
+    /// Takes ownership of a file that was started before it got this writer.
     pub fn of(shared: &Arc<Shared>, file: InodeId, cookie: u64, asked: Duration) -> Result<Unpublished> {
         let shared = shared.clone();
         let runtime = Handle::current();
@@ -84,20 +86,20 @@ impl Unpublished {
         Ok(Unpublished { shared, shard: file.shard(), files, left: false, runtime })
     }
 
-    /// From now on, dropping this leaves the files to their deadlines, so that another process can continue them.
+    /// Makes a later drop leave the files until their deadlines, so that another process can resume them.
     pub fn leave(&mut self) {
         self.left = true;
         let mut keeper = self.shared.keeper.lock();
         self.files.keys().for_each(|&file| keeper.leave(file));
     }
 
-    /// The file has its name.
+    /// Stops tracking a file, because it has been published.
     pub fn published(&mut self, file: InodeId) {
         self.files.remove(&file);
         self.shared.keeper.lock().forget(file);
     }
 
-    /// Gives up the files that are not published, and waits until the shard knows.
+    /// Abandons the unpublished files, and waits for the shard's reply.
     pub async fn give_up(mut self) {
         if let Some(batch) = self.take() {
             self.shared.abandon(batch).await;
@@ -123,9 +125,9 @@ impl Drop for Unpublished {
 
 /// # Stopping all writers
 impl Client {
-    /// Gives up all files that this client and its clones are writing, and waits until the cluster knows.
-    /// This is for a program that was asked to stop: no file can be begun afterwards. Files that another
-    /// process may continue ([`crate::FileWriter::leave`]) stay.
+    /// Abandons all files that this client and its clones are writing, and waits for the cluster to confirm.
+    /// Intended for a program that is shutting down: no file can be started afterwards. Files that another
+    /// process may resume ([`crate::FileWriter::leave`]) are kept.
     pub async fn give_up(&self) {
         let batches = self.shared.keeper.lock().end();
         stream::iter(batches).for_each_concurrent(SHARDS_IN_FLIGHT, |batch| self.shared.abandon(batch)).await;
@@ -134,7 +136,7 @@ impl Client {
 }
 
 impl Shared {
-    /// From now on these files do not expire.
+    /// Starts extending the deadlines of these files, so that they do not expire.
     fn keep(self: &Arc<Self>, files: &BTreeMap<InodeId, u64>, asked: Duration) -> Result<()> {
         let mut keeper = self.keeper.lock();
         if !files.iter().all(|(&file, &cookie)| keeper.begin(file, cookie, asked)) {
@@ -142,14 +144,14 @@ impl Shared {
         }
         drop(keeper);
         let mut keeping = self.keeping.lock();
-        // One that ended with its runtime is begun again on this one.
+        // If the task ended with its runtime, restart it on the current runtime.
         if !files.is_empty() && keeping.as_ref().is_none_or(AbortOnDropHandle::is_finished) {
             *keeping = Some(AbortOnDropHandle::new(tokio::spawn(keep(Arc::downgrade(self)))));
         }
         Ok(())
     }
 
-    /// Pushes deadlines out. What is not answered is asked again.
+    /// Extends the deadlines of a batch of files. Extensions that get no reply are retried later.
     async fn push_out(self: &Arc<Self>, (shard, files): Batch) {
         let asked = self.elapsed();
         let extend = |&(file, cookie): &(InodeId, u64)| {
@@ -170,8 +172,8 @@ impl Shared {
         for ((file, _), result) in files.into_iter().zip(results) {
             match result.result {
                 Some(write_result::Result::Error(error)) if is_for_good(&error) => {
-                    // One that was published or given up meanwhile is not written any more; or it was just now, and its writer
-                    // has not heard it yet.
+                    // The file has been published or abandoned in the meantime, possibly so recently that its
+                    // writer has not received the reply yet.
                     if self.keeper.lock().forget(file) {
                         tracing::info!(%file, error = error.message, "a file is no longer being written");
                     }
@@ -192,20 +194,20 @@ impl Shared {
     }
 }
 
-/// Keeps files for as long as there is a client.
+/// Extends the deadlines of unpublished files for as long as the client exists.
 async fn keep(shared: Weak<Shared>) {
     while let Some(client) = shared.upgrade() {
         let due = client.keeper.lock().due(client.elapsed());
         stream::iter(due).for_each_concurrent(SHARDS_IN_FLIGHT, |batch| client.push_out(batch)).await;
         let now = client.elapsed();
-        // What begins after this is not due before.
+        // A file that starts after this point is not due before `next`.
         let next = client.keeper.lock().next().unwrap_or(now + KEEP_AFTER);
         drop(client);
         tokio::time::sleep(next.saturating_sub(now)).await;
     }
 }
 
-/// Whether asking again would not help.
+/// Returns whether the error is permanent, so that a retry would not help.
 fn is_for_good(error: &pb::Error) -> bool {
     ShardError::from_code(error.code)
         .is_none_or(|code| code.retry() == Retry::Never && code != ShardError::NoSpace)

@@ -20,25 +20,26 @@ use crate::Client;
 use crate::error::{ClientError, Result};
 use crate::types::Metadata;
 
-/// Bytes fetched at once of all blocks of a span together.
+/// Number of bytes fetched in one round, summed over all blocks of a span.
 const ROUND_BYTES: usize = 16 << 20;
-/// How often to ask a block service that does not answer, with pauses in between.
+/// Number of attempts for a block service that does not respond, with pauses in between.
 const TRIES: u32 = 4;
 const PAUSE: Duration = Duration::from_millis(250);
-/// Borrowers that the report of a lost file names.
+/// Maximum number of borrowers named in the report of a lost file.
 const BORROWERS_NAMED_MAX: u32 = 16;
 
-/// Something wrong with a file.
+/// A problem found in a file.
 #[derive(Debug, Clone)]
 pub struct Finding {
-    /// The offset of the span in the file that has it, which may be a lender; `None` if the finding is about the whole file.
+    /// The offset of the span in the file that owns it, which may be a lender. `None` if the finding is about
+    /// the whole file.
     pub span: Option<u64>,
     /// The index of the block in the span, its block service, and its id; `None` if the finding is about the
     /// whole span.
     pub block: Option<(usize, BlockServiceId, BlockId)>,
-    /// "missing", "corrupt", "unreachable", "parity", "crc", "lost".
+    /// One of "missing", "corrupt", "unreachable", "parity", "crc" and "lost".
     pub kind: &'static str,
-    /// A description for people.
+    /// A human-readable description.
     pub message: String,
 }
 
@@ -58,11 +59,11 @@ pub struct Verified {
 
 /// # Checking a file
 impl Client {
-    /// Verifies a file. `report`: tells the registry about blocks that are missing or damaged, so that they
-    /// are repaired. `progress` gets the bytes of the file verified so far.
+    /// Verifies a file. If `report` is set, missing and damaged blocks are reported to the registry, so that
+    /// they are repaired. `progress` gets the number of bytes verified so far.
     ///
     /// # Errors
-    /// Only if the metadata cannot be read. Faults of the file are in the findings.
+    /// Fails only if the metadata cannot be read. Problems with the file are returned as findings.
     pub fn verify<'a>(
         &'a self,
         file: InodeId,
@@ -104,7 +105,7 @@ impl Client {
         })
     }
 
-    /// Returns the CRC of the contents, if it is known.
+    /// Verifies a file without pieces. Returns the CRC of the contents, if it is known.
     async fn verify_plain(
         &self,
         metadata: &Metadata,
@@ -126,7 +127,8 @@ impl Client {
         Ok(Some(sum.value))
     }
 
-    /// Verifies every span from which the file takes bytes. Then it reads the file, which shows whether its pieces lead to the right ones.
+    /// Verifies every span from which the file takes bytes. Then reads the file, to check that its pieces
+    /// point to the right bytes.
     async fn verify_pieces(
         &self,
         file: InodeId,
@@ -156,7 +158,8 @@ impl Client {
         resolver.read_sum(0..size, &mut sum).await.map(|()| Some(sum.value))
     }
 
-    /// Notes which files may have lost bytes with this one. Shards of earlier versions refuse the question.
+    /// Adds a finding that names the borrowers, which may have lost bytes together with this file. Shards of
+    /// earlier versions reject the request.
     async fn name_borrowers(&self, file: InodeId, verified: &mut Verified) {
         let request = pb::ListLoans { lender: file.0, after_borrower: 0, limit: BORROWERS_NAMED_MAX };
         let loans = self.shared.ask_about(file, request).await.unwrap_or_default();
@@ -272,8 +275,8 @@ impl Client {
         }
     }
 
-    /// Fetches the cells of a corrupt block one by one, because the intact ones still count (CL-2). Zeros stand in for the others, and
-    /// fail the check of their CRCs.
+    /// Fetches the cells of a corrupt block one by one, because the intact cells are still usable (CL-2).
+    /// Unreadable cells are replaced by zeros, which then fail their CRC checks.
     async fn fetch_cells_singly(
         &self,
         index: usize,
@@ -320,7 +323,8 @@ impl Verified {
         self.note(None, None, kind, message);
     }
 
-    /// Drops the findings "lost" from number `first` on, if other findings there tell what is wrong with the blocks.
+    /// Removes the "lost" findings from index `first` on, if other findings in that range describe what is
+    /// wrong with the blocks.
     fn forget_loss_since(&mut self, first: usize) {
         let mut found = self.findings.split_off(first);
         if found.iter().any(|finding| finding.kind != "lost") {

@@ -1,4 +1,4 @@
-//! Writing files: from memory, from a stream, from a file of this host.
+//! Writes files from memory, from a stream, or from a local file.
 
 mod compose;
 mod publish;
@@ -31,25 +31,28 @@ use crate::totals::quota::Claim;
 use crate::types::{CreateOptions, MoreAttributes, Published, Replace};
 use crate::{Client, Directory};
 
-/// First size of a span's buffer when nothing is known about the file.
+/// Initial size of a span's buffer if the file's size is unknown.
 const BUFFER_BYTES_MIN: usize = 64 << 10;
-/// A file whose own bytes have outgrown this and its hint gets the buffer of a whole span.
+/// Once a file's own bytes exceed both this size and its size hint, the writer allocates a buffer for a whole
+/// span.
 const LONG_FILE_BYTES: u64 = 4 << 20;
-/// Bytes read from a stream at once. Progress is reported after each of these reads.
+/// Number of bytes per read from a stream. Progress is reported after each read.
 const READ_BYTES: usize = 1 << 20;
-/// Spans shorter than this are coded where they are: moving to another thread costs more.
+/// Spans up to this size are encoded on the current thread, because switching threads would cost more.
 const ENCODE_HERE_MAX: usize = 128 << 10;
 
-/// Writes a file from front to back. The file gets its name in [`FileWriter::finish`]. If the writer is
-/// dropped before, there is no file.
+/// Writes a file sequentially. The file gets its name in [`FileWriter::finish`]. If the writer is dropped
+/// before that, no file is created.
 ///
-/// Beside new bytes, it takes holes ([`FileWriter::write_zeros`]) and ranges of other files ([`FileWriter::write_range`]).
+/// Besides new bytes, the writer accepts holes ([`FileWriter::write_zeros`]) and ranges of other files
+/// ([`FileWriter::write_range`]).
 ///
-/// There is no time limit: the cluster keeps what was written while the writer exists and the runtime on
-/// which it was made runs.
+/// There is no time limit: the cluster keeps the written data as long as the writer exists and the runtime on
+/// which it was created is running.
 ///
-/// Two spans are in memory: one whose blocks are being written, and one that is being filled. A cluster with several hosts or hard disks
-/// gets more at a time. For these, all streams and writers of a process share a sixteenth of the host's memory, and at most 1 GiB.
+/// Two spans are in memory: one whose blocks are being written, and one that is being filled. On a cluster
+/// with several hosts or hard disks, more spans are written at a time. For these extra spans, all streams and
+/// writers of a process share a sixteenth of the host's memory, up to 1 GiB.
 #[derive(Debug)]
 pub struct FileWriter {
     directory: Directory,
@@ -61,10 +64,10 @@ pub struct FileWriter {
     eden: EdenFile,
     composer: Composer,
     claim: Claim,
-    /// Quotas under which its bytes count already.
+    /// The quotas that already count the file's bytes.
     counted: Vec<InodeId>,
     failed: bool,
-    /// A request to make the file at once was not answered.
+    /// Whether the file may already exist, because a request to create it in one step got no reply.
     may_be_put: bool,
     span_limit: u64,
 }
@@ -83,7 +86,7 @@ impl FileWriter {
         Ok(writer)
     }
 
-    /// Of contents that will get no name but take the place of others.
+    /// Creates a writer for contents that get no name, and instead replace the contents of an existing file.
     pub(crate) fn nameless(directory: &Directory, what: String, options: &CreateOptions) -> FileWriter {
         let what: Arc<str> = what.into();
         let eden = EdenFile::new(directory, what.clone(), file_attributes(options));
@@ -104,8 +107,8 @@ impl FileWriter {
         }
     }
 
-    /// Sets more attributes, which the file gets together with its name. Call this before the first write, and
-    /// before [`FileWriter::leave`].
+    /// Sets more attributes, which the file gets together with its name. Call this before the first write,
+    /// and before [`FileWriter::leave`].
     #[must_use]
     pub fn with(mut self, more: MoreAttributes) -> FileWriter {
         self.eden.give(more);
@@ -117,12 +120,14 @@ impl FileWriter {
         self.eden.more.inherit_permissions();
     }
 
-    /// As [`NewEntry::fence`](crate::NewEntry::fence), at any time before the file gets its name.
+    /// Like [`NewEntry::fence`](crate::NewEntry::fence), but can be called at any time before the file gets
+    /// its name.
     pub fn set_fence(&mut self, fence: Option<Fence>) {
         self.eden.fence = fence;
     }
 
-    /// Puts what was written in the place of a published file's contents, which must be the same; the bytes.
+    /// Replaces a published file's contents with the written data, which must be identical. Returns the
+    /// number of bytes.
     pub(crate) fn replace(mut self, published: InodeId) -> BoxFuture<'static, Result<u64>> {
         Box::pin(async move {
             if !self.buffer.is_empty() {
@@ -132,7 +137,8 @@ impl FileWriter {
         })
     }
 
-    /// Makes spans shorter than the policies allow, and sends one at a time, to save memory. Call it before the first write.
+    /// Makes spans shorter than the policies allow, and sends one at a time, to save memory. Call it before
+    /// the first write.
     #[doc(hidden)]
     pub fn limit_spans(&mut self, bytes_max: u64) {
         self.span_limit = bytes_max.max(1);
@@ -150,12 +156,12 @@ impl FileWriter {
         if self.composer.is_planned() { by_policy.min(INLINE_CHANGE_BYTES_MAX) } else { by_policy }
     }
 
-    /// Bytes that still fit the span being filled.
+    /// Returns how many more bytes fit in the span being filled.
     fn room(&self) -> usize {
         self.span_max() - self.buffer.len()
     }
 
-    /// Makes the buffer large enough for `more` bytes, but not for more than is expected to come.
+    /// Grows the buffer to fit `more` bytes, but not beyond the amount of data that is still expected.
     fn reserve(&mut self, more: usize) {
         if self.buffer.capacity() - self.buffer.len() >= more {
             return;
@@ -173,8 +179,9 @@ impl FileWriter {
         }
         let expected = self.options.size_hint.map_or(0, |size| size.saturating_sub(self.written()));
         let expected = usize::try_from(expected).unwrap_or(usize::MAX);
-        // Each growth copies all into new pages, whereas pages that are never filled cost nothing.
-        // Borrowed bytes do not count, or a line that is appended to a long file would take a whole span.
+        // Each reallocation copies everything into new pages, whereas pages that are never filled cost
+        // nothing. Borrowed bytes do not count, because appending one line to a long file would otherwise
+        // allocate a whole span.
         let own = self.eden.size() + filled as u64;
         let guessed = if own < LONG_FILE_BYTES { filled * 2 } else { span_max };
         let to_come = if expected >= more { expected } else { guessed.max(more) };
@@ -186,7 +193,8 @@ impl FileWriter {
         self.buffer = buffer;
     }
 
-    /// The bytes of a span with its padding. Its buffer has room for that, or the encoder would copy it.
+    /// Returns the size of a span including its padding. The span's buffer needs this capacity, or the
+    /// encoder would copy it.
     fn padded(&self, size: usize) -> usize {
         match self.directory.rules.storage(size as u32) {
             Ok(Storage::Blocks { layout, .. }) => layout.capacity(),
@@ -194,7 +202,7 @@ impl FileWriter {
         }
     }
 
-    /// Takes in the next bytes. Waits while too much is in flight.
+    /// Appends bytes to the file. Waits while too much data is in flight.
     ///
     /// # Errors
     /// After an error, the file cannot be finished.
@@ -212,7 +220,7 @@ impl FileWriter {
         })
     }
 
-    /// Takes in what one read of `input` gives; false at its end.
+    /// Appends the result of one read from `input`. Returns false at the end of the input.
     async fn read_from(&mut self, input: &mut (dyn AsyncRead + Unpin + Send)) -> Result<bool> {
         self.flush_if_full().await?;
         let step = READ_BYTES.min(self.room());
@@ -222,7 +230,7 @@ impl FileWriter {
         Ok(read.map_err(|error| ClientError::local(format_args!("input of {}", self.what), error))? > 0)
     }
 
-    /// Takes in all of `input`, and finishes the file.
+    /// Appends all of `input`, and finishes the file.
     pub(crate) fn write_all_from<'a>(
         mut self,
         input: &'a mut (dyn AsyncRead + Unpin + Send),
@@ -236,7 +244,7 @@ impl FileWriter {
         })
     }
 
-    /// The number of bytes taken in.
+    /// Returns the number of bytes written so far.
     pub fn written(&self) -> u64 {
         self.composer.size(self.eden.size() + self.buffer.len() as u64)
     }
@@ -254,7 +262,8 @@ impl FileWriter {
         }
     }
 
-    /// Claims room for the whole file now, as if `leaving_bytes` were not in use. After a refusal you can call this again.
+    /// Reserves quota for the whole file now, treating `leaving_bytes` as already freed. Can be called again
+    /// after a rejection.
     #[doc(hidden)]
     pub fn claim_room(&mut self, size: u64, leaving_bytes: u64) -> BoxFuture<'_, Result<()>> {
         self.claim.leaving.bytes = leaving_bytes;
@@ -270,9 +279,10 @@ impl FileWriter {
         self
     }
 
-    /// Claims room under the quotas for a file of this size.
+    /// Reserves quota for a file of this size.
     async fn admit(&mut self, size: u64) -> Result<()> {
-        // Bytes that are copied instead of borrowed were admitted before, and `written` has them twice meanwhile.
+        // Bytes that are being copied instead of borrowed were already admitted, and `written` counts them
+        // twice during the copy.
         if self.composer.is_copying() {
             Ok(())
         } else {
@@ -316,16 +326,16 @@ impl FileWriter {
         Box::pin(async move { self.link(self.options.replace, InodeId::NULL).await })
     }
 
-    /// Gives the file up. Dropping the writer does so too, in the background.
+    /// Abandons the file. Dropping the writer also abandons it, in the background.
     pub fn abandon(self) -> BoxFuture<'static, ()> {
         Box::pin(self.eden.abandon())
     }
 
-    /// Writes what a file of this host has from [`FileWriter::written`] on. This is the fastest way, because the bytes are read
-    /// directly to where they are coded.
+    /// Appends the contents of a local file, starting at the offset [`FileWriter::written`]. This is the
+    /// fastest way to write, because the bytes are read directly into the encoding buffers.
     ///
     /// # Errors
-    /// After an error the file cannot be finished.
+    /// After an error, the file cannot be finished.
     pub fn write_file<'a>(
         &'a mut self,
         mut source: File,
@@ -337,7 +347,7 @@ impl FileWriter {
                 let size = source.metadata().map_or(0, |source| source.len());
                 self.admit(size).await.inspect_err(|_| self.failed = true)?;
             }
-            // What is read from its beginning may be a pipe.
+            // Do not seek when reading from the start, because the source may be a pipe.
             if self.written() > 0 {
                 let sought = source.seek(SeekFrom::Start(self.written()));
                 sought.map_err(|error| ClientError::local(format_args!("input of {}", self.what), error))?;
@@ -366,7 +376,7 @@ impl FileWriter {
         })
     }
 
-    /// Fills the span that was begun, on a thread that may wait for disks, and codes it there.
+    /// Fills the current span from `source` and encodes it, on a blocking thread.
     async fn read_and_code(&mut self, mut source: File) -> Result<(Coded, File)> {
         let size = self.span_max();
         let expected = self.options.size_hint.map_or(0, |all| all.saturating_sub(self.written()));
@@ -374,7 +384,8 @@ impl FileWriter {
         let filled = self.buffer.len();
         let mut span = std::mem::take(&mut self.buffer);
         if filled == 0 {
-            // What a spare buffer holds is overwritten: to clear it would be one pass more over all bytes.
+            // A spare buffer is simply overwritten. Clearing it first would take an extra pass over all
+            // bytes.
             let spare = self.spare.data.pop().filter(|spare| spare.len() >= expected);
             let capacity = self.padded(expected);
             span = spare.or_else(|| buffers::take(capacity)).unwrap_or_else(|| BytesMut::zeroed(capacity));
@@ -389,7 +400,7 @@ impl FileWriter {
                     spare.data.push(span);
                     Prepared::zeros(size).map(Coded::Span)
                 }
-                // A span that is not full is the last: finished as any file is.
+                // A span that is not full is the last span, and is written by the normal finishing code.
                 Ok(Found::Bytes) if span.len() < size => Ok(Coded::End(span)),
                 Ok(Found::Bytes) => Prepared::new(span, &rules, &mut spare).map(Coded::Span),
             };
@@ -439,13 +450,14 @@ impl Client {
 }
 
 impl Directory {
-    /// A writer sends nothing before it has more bytes than this.
+    /// Returns the maximum span size. A writer sends nothing until it has more bytes than this.
     #[doc(hidden)]
     pub fn span_bytes_max(&self) -> u64 {
         self.rules.span_bytes_max().into()
     }
 
-    /// The shortest spans of at least `bytes` that give a file of this size its usual redundancy and storage class.
+    /// Returns the smallest span size of at least `bytes` that gives a file of this size its usual redundancy
+    /// and storage class.
     #[doc(hidden)]
     pub fn short_span_bytes(&self, size: u64, bytes: u64) -> u64 {
         let kind = |span: u64| match self.rules.storage(span as u32) {
@@ -460,7 +472,8 @@ impl Directory {
         shorter.find(|&span| kind(span) == kind(usual)).unwrap_or(self.span_bytes_max())
     }
 
-    /// The memory that a writer takes for a file of this size: up to two spans of at most `span_limit` bytes, with their parity.
+    /// Returns the memory that a writer needs for a file of this size: up to two spans of at most
+    /// `span_limit` bytes, with their parity.
     #[doc(hidden)]
     pub fn writer_bytes_max(&self, size: u64, span_limit: u64) -> u64 {
         let span = size.min(self.span_bytes_max()).min(span_limit);
@@ -500,7 +513,8 @@ pub(crate) fn published(result: pb::WriteResult, sum: Crc, what: &str) -> Result
 }
 
 impl Internal<'_> {
-    /// Has a file published with this state in one step. Returns false if the cluster cannot do that yet.
+    /// Makes the writer publish its file atomically with this version state. Returns false if the cluster
+    /// does not support that yet.
     pub fn set_new_version(self, writer: &mut FileWriter, new: pb::NewVersion) -> bool {
         writer.eden.new_version = self.0.shared.map().has_level_drives.then_some(new);
         writer.eden.new_version.is_some()

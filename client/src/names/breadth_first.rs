@@ -1,4 +1,5 @@
-//! Walks a tree breadth first, for work that needs directories in the order of their depth. The walker of `eggs-trees` goes depth first.
+//! Walks a tree breadth first, for work that needs directories in the order of their depth. The walker of
+//! `eggs-trees` goes depth first.
 
 use futures_util::{StreamExt, stream};
 
@@ -7,8 +8,8 @@ use crate::error::Result;
 /// Directories that are worked on at the same time.
 pub(crate) const DIRECTORIES_AT_ONCE: usize = 16;
 
-/// Enters the first `most` directories, or those before an error. `enter` returns what it has found in one, and the directories in it.
-/// `found` gets the former, with the depth.
+/// Enters the first `most` directories, or those before an error. `enter` returns what it has found in one,
+/// and the directories in it. `found` gets the former, with the depth.
 pub async fn walk_levels<D, T, F: Future<Output = Result<(T, Vec<D>)>>>(
     mut level: Vec<D>,
     mut most: usize,

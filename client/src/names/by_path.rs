@@ -175,7 +175,8 @@ impl Client {
         self.at(options.at).list_inode(directory, options)
     }
 
-    /// Creates a directory and its missing parents. It may exist already. A reader that sees one of the new directories sees all.
+    /// Creates a directory and its missing parents. It may exist already. A reader that sees one of the new
+    /// directories sees all.
     ///
     /// # Errors
     /// `TooDeep`: more than [`MKDIR_NAMES_MAX`] are missing.
@@ -183,8 +184,8 @@ impl Client {
         self.mkdir_missing(path.as_ref(), Missing::Given(None)).await
     }
 
-    /// As [`Client::mkdir_all`], for directories of this owner that [inherit](crate::NewEntry::inherit). `mode` is that of the last
-    /// one. Below a default ACL, they appear one after another.
+    /// As [`Client::mkdir_all`], for directories of this owner that [inherit](crate::NewEntry::inherit).
+    /// `mode` is that of the last one. Below a default ACL, they appear one after another.
     pub async fn mkdir_all_inheriting(
         &self,
         path: impl AsRef<[u8]>,
@@ -317,7 +318,8 @@ impl Client {
         })
     }
 
-    /// Returns once all stores of shards know what is asked for. `would`: what a leader of an earlier version would do.
+    /// Returns once all stores of shards know what is asked for. `would`: what a leader of an earlier version
+    /// would do.
     pub(crate) fn wait_for_upgrade<'a>(&'a self, would: &'a str, what: &'a str) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             fn are_known(map: &pb::ClusterMapReply) -> Option<()> {
@@ -418,8 +420,8 @@ impl Client {
         self.set_attributes_if(inode, changes, Vec::new(), Vec::new()).await
     }
 
-    /// As [`Client::set_attributes_inode`], but only if the inode has all the extended attributes `with`, and none of those
-    /// `without`.
+    /// As [`Client::set_attributes_inode`], but only if the inode has all the extended attributes `with`, and
+    /// none of those `without`.
     ///
     /// # Errors
     /// `NoAttribute`: one of `with` is missing. `Exists`: the inode has one of `without`.
@@ -462,7 +464,8 @@ impl Client {
         Ok(DirectoryPolicies { own, effective: resolved.policies })
     }
 
-    /// Sets the policy of `kind` to the field of `value` for that kind. `None` unsets it, so that it is inherited again.
+    /// Sets the policy of `kind` to the field of `value` for that kind. `None` unsets it, so that it is
+    /// inherited again.
     pub async fn set_policy(
         &self,
         path: impl AsRef<[u8]>,
@@ -476,14 +479,16 @@ impl Client {
         self.set_policy_inode(directory.inode, kind, value).await.map_err(|error| error.on(&directory.text))
     }
 
-    /// Sets the policy `share`: whether new files in a directory may share contents with others. Programs of 0.2.0 and earlier cannot read
-    /// such files. `None` unsets it, so that it is inherited again. Only admins may do this, once all hosts are upgraded.
+    /// Sets the policy `share`: whether new files in a directory may share contents with others. Programs of
+    /// 0.2.0 and earlier cannot read such files. `None` unsets it, so that it is inherited again. Only admins
+    /// may do this, once all hosts are upgraded.
     pub async fn set_sharing(&self, path: impl AsRef<[u8]>, share: Option<bool>) -> Result<()> {
         let directory = self.directory(path).await?;
         self.set_sharing_inode(directory.inode, share).await.map_err(|error| error.on(&directory.text))
     }
 
-    /// Changes the policies `cloud`, `local` and `spill`: when spans move to a bucket. Those that have a value in `unset` are inherited again.
+    /// Changes the policies `cloud`, `local` and `spill`: when spans move to a bucket. Those that have a
+    /// value in `unset` are inherited again.
     pub async fn set_tiers(&self, path: impl AsRef<[u8]>, set: pb::Tiers, unset: pb::Tiers) -> Result<()> {
         let Directory { inode, text, .. } = self.directory(path).await?;
         if self.cluster_map().await?.level < eggs_proto::limits::LEVEL_TIERS {

@@ -1,4 +1,5 @@
-//! The names of a large directory that have changed, by the index that its shard keeps. Listings can be limited to them.
+//! The names of a large directory that have changed, by the index that its shard keeps. Listings can be
+//! limited to them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,7 +26,8 @@ impl SomeNames {
         SomeNames(names.into_iter().collect())
     }
 
-    /// The names for a request that continues at `from`. That name is among them, since it may have further deaths.
+    /// The names for a request that continues at `from`. That name is among them, since it may have further
+    /// deaths.
     pub(crate) fn wanted(&self, from: &Bytes) -> pb::NamesWanted {
         let rest = &self.0[self.0.partition_point(|name| name < from)..];
         pb::NamesWanted { names: rest.iter().take(LISTED_NAMES_MAX).cloned().collect() }

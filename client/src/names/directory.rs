@@ -35,9 +35,9 @@ fn made(result: pb::WriteResult, what: &str) -> Result<Made> {
 
 /// # Directories by inode
 impl Client {
-    /// The directory with this inode, for calls about names and for reading. This sends no request, so the directory has no
-    /// policies, neither its own nor inherited ones. To write files with contents, use [`Client::directory_inode`]. `path`
-    /// appears in messages.
+    /// The directory with this inode, for calls about names and for reading. This sends no request, so the
+    /// directory has no policies, neither its own nor inherited ones. To write files with contents, use
+    /// [`Client::directory_inode`]. `path` appears in messages.
     ///
     /// # Errors
     /// `NotDirectory`: the inode is of another kind.
@@ -61,7 +61,8 @@ impl Client {
         Ok(Directory { client: self.clone(), inode: directory, policies, rules, text: path.into() })
     }
 
-    /// Fills in the policies that are unset, as the cluster's drives are now. They stay defaults: their layouts go on following the drives.
+    /// Fills in the policies that are unset, as the cluster's drives are now. They stay defaults: their
+    /// layouts go on following the drives.
     pub fn with_defaults(&self, policies: Policies) -> Policies {
         policy::complete(policies, self.shared.map_at_hand().layouts.as_ref())
     }
@@ -127,7 +128,8 @@ impl Directory {
         Ok(self.at(Time::ZERO).directory(name).await?.directory)
     }
 
-    /// A directory that was listed in this one. It is the same directory even if another one has its name now.
+    /// A directory that was listed in this one. It is the same directory even if another one has its name
+    /// now.
     ///
     /// # Errors
     /// `NotFound`: the directory is no longer in this one.
@@ -254,8 +256,8 @@ impl Directory {
         Ok(self.move_to(from, None, directory, to, replace).await?.replaced)
     }
 
-    /// Moves what has a name here to a name in this directory or another one. `known`: the inode that you expect at the name. If it is
-    /// there and is a file, a move to another directory takes one request less.
+    /// Moves what has a name here to a name in this directory or another one. `known`: the inode that you
+    /// expect at the name. If it is there and is a file, a move to another directory takes one request less.
     #[doc(hidden)]
     pub async fn move_to(
         &self,

@@ -1,13 +1,14 @@
 //! Times that people set of files, which may be before 1970.
 //!
-//! They are [`Time`]s whose number is signed. The cluster's own instants, such as when a name was made or died, are never before
-//! 1970: they can be compared as they are.
+//! They are [`Time`]s whose number is signed. The cluster's own instants, such as when a name was made or
+//! died, are never before 1970: they can be compared as they are.
 
 use std::time::{Duration, SystemTime};
 
 use eggs_proto::Time;
 
-/// A time of a file as the cluster keeps it: to the nanosecond, in the years 1678 to 2261. Others become the nearest of these.
+/// A time of a file as the cluster keeps it: to the nanosecond, in the years 1678 to 2261. Others become the
+/// nearest of these.
 pub fn file_time(time: SystemTime) -> Time {
     let nanoseconds = match time.duration_since(SystemTime::UNIX_EPOCH) {
         Ok(after) => i64::try_from(after.as_nanos()).unwrap_or(i64::MAX),
@@ -17,7 +18,8 @@ pub fn file_time(time: SystemTime) -> Time {
     Time(if nanoseconds == 0 { 1 } else { nanoseconds.cast_unsigned() })
 }
 
-/// A time of a file, as [`Metadata::mtime`](crate::Metadata::mtime), for this host; `None` if it is not known.
+/// A time of a file, as [`Metadata::mtime`](crate::Metadata::mtime), for this host; `None` if it is not
+/// known.
 pub fn system_time(time: Time) -> Option<SystemTime> {
     let nanoseconds = time.0.cast_signed();
     let distance = Duration::from_nanos(nanoseconds.unsigned_abs());

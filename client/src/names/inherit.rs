@@ -1,4 +1,5 @@
-//! Finds the file or directory from which a new entry inherits its permissions. `eggs_proto::properties` has the rules.
+//! Finds the file or directory from which a new entry inherits its permissions. `eggs_proto::properties` has
+//! the rules.
 
 use eggs_proto::Time;
 use eggs_proto::properties::Permissions;
@@ -16,7 +17,8 @@ impl Metadata {
 }
 
 impl Directory {
-    /// The regular file that a new file would replace, or else this directory. That takes one request, as a rule.
+    /// The regular file that a new file would replace, or else this directory. That takes one request, as a
+    /// rule.
     #[doc(hidden)]
     pub fn inherited_from<'a>(&'a self, name: &'a [u8], replace: Replace) -> BoxFuture<'a, Result<Metadata>> {
         Box::pin(async move {

@@ -1,6 +1,7 @@
-//! Reads the [`Lineage`] of a directory that is known by its inode.
+//! Reads the [`Lineage`] (chain of ancestors) of a directory, given its inode.
 //!
-//! The present parent comes from `Stat`, which holds and an offline client answer from memory.
+//! The current parent comes from `Stat`, which is answered from memory under a hold (delegation) and by an
+//! offline client.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +16,7 @@ use crate::internal::Internal;
 use crate::types::Policies;
 
 impl<'a> Internal<'a> {
-    /// The present lineage of a directory, as far as it is below `top` and the root.
+    /// Returns the current lineage of a directory, up to `top` or the root.
     pub fn lineage(self, directory: InodeId, top: InodeId) -> BoxFuture<'a, Result<Lineage>> {
         Box::pin(async move {
             let mut lineage = Lineage::of(directory);
@@ -26,7 +27,8 @@ impl<'a> Internal<'a> {
         })
     }
 
-    /// The present path of a directory. That of the root is empty. `None`: it has none that this user can know.
+    /// Returns the current path of a directory, or `None` if it has no path that is visible to this user. The
+    /// path of the root is empty.
     pub fn path_of(self, directory: InodeId) -> BoxFuture<'a, Result<Option<Vec<u8>>>> {
         Box::pin(async move {
             let Internal(client) = self;
@@ -52,13 +54,14 @@ impl<'a> Internal<'a> {
 }
 
 impl Client {
-    /// The policies of the directory with this inode, gathered from its parents.
+    /// Returns the effective policies of the directory `inode`, gathered from its ancestors.
     pub(crate) fn gather_policies(&self, inode: InodeId) -> BoxFuture<'_, Result<Policies>> {
         Box::pin(async move {
             let mut lineage = Lineage::of(inode);
             while let Some(here) = lineage.missing() {
                 let metadata = match self.stat_inode(here).await {
-                    // An anchor outlives the directory from which it inherits.
+                    // An anchor (the hidden directory of a hard-linked file) can outlive the directory from
+                    // which it inherits policies.
                     Err(error) if error.is_not_found() && inode.is_anchor() && here != inode => {
                         lineage.add_with(&Policies::default(), InodeId::ROOT);
                         continue;
@@ -75,7 +78,8 @@ impl Client {
         })
     }
 
-    /// The policies that apply to the dead entries of a directory. One that was removed inherits from its last parent.
+    /// Returns the policies that apply to the dead entries of a directory. A removed directory inherits from
+    /// its last parent.
     pub(crate) fn policies_of_history(&self, directory: InodeId) -> BoxFuture<'_, Result<Policies>> {
         Box::pin(async move {
             let mut lineage = Lineage::of(directory);
@@ -91,7 +95,8 @@ impl Client {
         })
     }
 
-    /// The entry of `parent` that owns a living or removed directory, in one request. A directory that is being moved has none.
+    /// Returns the entry of `parent` that owns a living or removed directory, using a single request. A
+    /// directory that is being moved has no such entry.
     pub(crate) async fn child_in(&self, parent: InodeId, directory: InodeId) -> Result<Option<pb::Child>> {
         let after_inode = directory.0.saturating_sub(1);
         let op = pb::ListChildren { directory: parent.0, after_inode, directories_only: true };
@@ -99,7 +104,8 @@ impl Client {
         Ok(children.into_iter().find(|child| child.inode == directory.0))
     }
 
-    /// Lists the parent only if the quick way fails, as it does above a user's grants and without totals.
+    /// Returns the name of `directory` in `parent`. Falls back to listing the parent only if the direct
+    /// lookup fails, which happens above a user's grants and when there are no totals.
     async fn name_in(&self, parent: InodeId, directory: InodeId) -> Result<Option<Bytes>> {
         match self.child_in(parent, directory).await {
             Ok(Some(child)) if !child.dead => Ok(Some(child.name)),
@@ -108,7 +114,8 @@ impl Client {
         }
     }
 
-    /// The path of a directory that is granted to this user, or is above such a one. The user cannot list its parent, but may walk to it.
+    /// Returns the path of a directory that is granted to this user, or is an ancestor of a granted
+    /// directory. The user cannot list its parent, but may resolve a path to it.
     async fn granted_path(&self, directory: InodeId) -> Result<Option<Vec<u8>>> {
         let mut paths = BTreeSet::new();
         for grant in self.own_grants().await? {

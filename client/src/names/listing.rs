@@ -19,8 +19,8 @@ use crate::names::removals::Removals;
 use crate::names::walk::{Start, Want};
 use crate::types::{Entry, ListOptions, Metadata};
 
-/// A directory listing. Entries come in the order of the names' bytes. In the dead map, the deaths of one
-/// name come in order of time.
+/// A directory listing. Entries are sorted bytewise by name. In the dead map, the dead entries of one name
+/// are sorted by time of death.
 #[derive(Debug)]
 pub struct Listing {
     client: Client,
@@ -35,21 +35,21 @@ pub struct Listing {
     only_near: bool,
     only_settled: bool,
     keeps_links: bool,
-    /// How many names may have been there at the instant of the listing, but have lost their versions of then; and the
-    /// first of them.
+    /// Number of names that may have existed at the instant of the listing but whose versions from that
+    /// instant are no longer kept, and the first such name.
     unknown: (u64, Bytes),
     removals: Option<Arc<Removals>>,
-    /// What the next request asks for beside its page, and what the last one has brought.
+    /// Directories to prefetch with the next request. `listed_ahead` holds what the last request prefetched.
     ahead: Option<pb::ListAhead>,
     listed_ahead: Vec<pb::ListedAhead>,
-    /// Those of the last page.
+    /// Inodes of the placeholders in the most recent page.
     placeholders: BTreeSet<InodeId>,
     only: Option<SomeNames>,
     with_markers: bool,
     newest_first: bool,
 }
 
-/// An entry with the other names of its inode, when it was moved.
+/// A directory entry plus internal details, such as the previous and next name of its inode if it was moved.
 #[derive(Debug)]
 pub(crate) struct Listed {
     pub entry: Entry,
@@ -62,13 +62,13 @@ pub(crate) struct Listed {
 
 type WithLogins = Vec<(Entry, Option<String>)>;
 
-/// Attributes asked for at once that the directory's own shard does not have.
+/// Maximum number of concurrent requests for attributes that the directory's own shard does not have.
 const STATS_IN_FLIGHT: usize = 32;
 
 impl Listing {
     pub(crate) fn new(client: &Client, directory: InodeId, options: ListOptions, what: Arc<str>) -> Listing {
         let after_name = options.after.clone();
-        // After every death of that name.
+        // Start after all dead entries of that name.
         let after_died_at = if options.dead && !after_name.is_empty() { u64::MAX } else { 0 };
         Listing {
             client: client.clone(),
@@ -94,77 +94,85 @@ impl Listing {
         }
     }
 
-    /// Once one of these removals has begun above the directory, lists it as it was before.
+    /// Makes the listing show the directory's earlier state once `removals` detects that the removal of an
+    /// enclosing tree has begun.
     pub(crate) fn despite(self, removals: Option<Arc<Removals>>) -> Listing {
         Listing { removals, ..self }
     }
 
-    /// Does not ask what became of the moves that have locked names: these are taken to be there.
+    /// Treats names that are locked by a move as present, without querying the outcome of the move.
     #[must_use]
     pub(crate) fn with_what_is_locked(self) -> Listing {
         Listing { locked_are_there: true, ..self }
     }
 
-    /// [`Entry::metadata`] is filled in only for inodes of the directory's own shard, which costs nothing. Other inodes, such as most
-    /// directories, are listed without.
+    /// Fills in [`Entry::metadata`] only for inodes of the directory's own shard, which needs no extra
+    /// requests. Other inodes, such as most directories, are listed without metadata.
     #[must_use]
     pub fn without_asking_others(self) -> Listing {
         Listing { only_near: true, ..self }
     }
 
-    /// Names that a move has locked are listed as they were before it, without [`Entry::metadata`]. Otherwise the coordinator is asked
-    /// whether the move has happened, and a listing of the dead map waits until it has the names that were moved.
+    /// Lists names that are locked by a move as they were before the move, without [`Entry::metadata`]. By
+    /// default, the coordinator is asked whether the move has happened, and a listing of the dead map waits
+    /// until the moved names have arrived there.
     #[must_use]
     pub fn without_asking_about_moves(self) -> Listing {
         Listing { only_settled: true, ..self }
     }
 
-    /// The target of a hard link is the link, as in the dead map, and not the version that it leads to.
+    /// Reports the link inode as the target of a hard link, as the dead map does, instead of the version that
+    /// the link points to.
     #[doc(hidden)]
     #[must_use]
     pub fn with_links(self) -> Listing {
         Listing { keeps_links: true, ..self }
     }
 
-    /// Limits the listing to some names. Hosts of 0.3.0 cannot, so use it only where an index has answered.
+    /// Limits the listing to the given names. Hosts running 0.3.0 do not support this, so use it only after
+    /// an index query has been answered.
     #[doc(hidden)]
     #[must_use]
     pub fn only(self, only: Option<SomeNames>) -> Listing {
         Listing { only, ..self }
     }
 
-    /// A listing of the dead map also has the delete markers of S3. They look like deleted empty files, and cannot be undeleted.
+    /// Includes S3 delete markers in a listing of the dead map. They look like deleted empty files, and
+    /// cannot be undeleted.
     #[doc(hidden)]
     #[must_use]
     pub fn with_markers(self) -> Listing {
         Listing { with_markers: true, ..self }
     }
 
-    /// The deaths of each name come newest first. Hosts of 0.3.0 cannot do that, so use it only under versioning.
+    /// Lists the dead entries of each name newest first. Hosts running 0.3.0 do not support this, so use it
+    /// only under versioning.
     #[doc(hidden)]
     #[must_use]
     pub fn newest_first(self) -> Listing {
-        // What comes after every death of a name is now the oldest instant.
+        // In reverse order, the position after all dead entries of a name is the oldest instant.
         let after_died_at = if self.after_died_at == u64::MAX { 0 } else { self.after_died_at };
         Listing { newest_first: true, after_died_at, ..self }
     }
 
-    /// Of the deaths of one name ([`ListOptions::after`]), those that are listed after this one too. Call it after
-    /// [`Listing::newest_first`].
+    /// Includes the dead entries of the start name ([`ListOptions::after`]) that come after `died_at` in
+    /// listing order. Call this after [`Listing::newest_first`].
     #[doc(hidden)]
     #[must_use]
     pub fn after_death(self, died_at: Time) -> Listing {
         Listing { after_died_at: died_at.0, ..self }
     }
 
-    /// For a walk of the present tree: the first page brings small directories below this one, and then those of `next`.
+    /// Enables prefetching for a walk of the current tree: the first page also returns small directories
+    /// below this one, followed by the directories in `next`.
     #[doc(hidden)]
     #[must_use]
     pub fn ahead(self, next: &[InodeId]) -> Listing {
         Listing { ahead: Some(pb::ListAhead { next: next.iter().map(|next| next.0).collect() }), ..self }
     }
 
-    /// The directories that [`Listing::ahead`] has brought, with all their entries. Those that need more requests are left out.
+    /// Returns the directories that [`Listing::ahead`] prefetched, with all their entries. Directories that
+    /// would need further requests are left out.
     #[doc(hidden)]
     pub fn into_listed_ahead(self) -> Vec<(InodeId, Vec<Entry>)> {
         let complete = |entry| {
@@ -181,18 +189,19 @@ impl Listing {
         self.directory
     }
 
-    /// Whether a file of the last page only holds its name, because its writer has not published it yet.
+    /// Returns whether `file`, from the most recent page, only reserves its name because its writer has not
+    /// published it yet.
     #[doc(hidden)]
     pub fn is_placeholder(&self, file: InodeId) -> bool {
         self.placeholders.contains(&file)
     }
 
-    /// Whether the page that was returned last was the last one.
+    /// Returns whether the most recently returned page was the final one.
     pub fn has_ended(&self) -> bool {
         self.ended
     }
 
-    /// The next page that is not empty; `None` at the end.
+    /// Returns the next non-empty page, or `None` at the end.
     pub fn next_page<'a>(&'a mut self) -> BoxFuture<'a, Result<Option<Vec<Entry>>>> {
         Box::pin(async move {
             if !self.ready.is_empty() {
@@ -202,8 +211,9 @@ impl Listing {
         })
     }
 
-    /// As [`Listing::next_page`], with the login that has ended each dead entry, as in [`Version::ended_by`](crate::Version::ended_by).
-    /// Do not mix it with [`Listing::next`].
+    /// Like [`Listing::next_page`], but also returns the login that ended each dead entry, as in
+    /// [`Version::ended_by`](crate::Version::ended_by). Do not mix calls to this method and
+    /// [`Listing::next`].
     pub fn next_page_with_logins(&mut self) -> BoxFuture<'_, Result<Option<WithLogins>>> {
         Box::pin(async move {
             Ok(self
@@ -223,7 +233,7 @@ impl Listing {
         self.check_whole().map(|()| None)
     }
 
-    /// The next entry; `None` at the end.
+    /// Returns the next entry, or `None` at the end.
     pub async fn next(&mut self) -> Result<Option<Entry>> {
         if self.ready.is_empty()
             && let Some(page) = self.next_page().await?
@@ -233,7 +243,7 @@ impl Listing {
         Ok(self.ready.pop_front())
     }
 
-    /// All entries that are left, in memory.
+    /// Collects all remaining entries in memory.
     pub async fn all(mut self) -> Result<Vec<Entry>> {
         let mut all = Vec::new();
         while let Some(mut page) = self.next_page().await? {
@@ -242,7 +252,8 @@ impl Listing {
         Ok(all)
     }
 
-    /// The first entry that leads to `inode`. `None` also if the directory was removed.
+    /// Returns the first entry that points to `inode`, or `None` if there is no such entry or the directory
+    /// was removed.
     pub(crate) async fn entry_of(mut self, inode: InodeId) -> Result<Option<Entry>> {
         while let Some(page) = if_found(self.next_page().await)?.flatten() {
             if let Some(entry) = page.into_iter().find(|entry| entry.target == inode) {
@@ -252,8 +263,9 @@ impl Listing {
         Ok(None)
     }
 
-    /// Fails, once, if the pages so far lack names whose old versions were collected. [`Listing::next_page`] does this
-    /// after the last page, so only callers that stop before then need it.
+    /// Fails, once, if the pages so far are missing names whose old versions were garbage-collected.
+    /// [`Listing::next_page`] runs this check after the last page, so only callers that stop early need to
+    /// call it.
     pub fn check_whole(&mut self) -> Result<()> {
         let (count, first) = std::mem::take(&mut self.unknown);
         if count == 0 {
@@ -286,7 +298,7 @@ impl Listing {
         page
     }
 
-    /// The next page, which may be empty before the end.
+    /// Fetches the next page, which may be empty even if more pages follow.
     pub(crate) fn fetch_listed(&mut self) -> BoxFuture<'_, Result<Vec<Listed>>> {
         Box::pin(async move {
             let entries = self.next_entries().await?;
@@ -296,8 +308,9 @@ impl Listing {
         })
     }
 
-    /// The next page as the shard has it, with moves settled. It may be empty before [`Listing::has_ended`]. Hard links stay links, and
-    /// inodes of other shards have no attributes.
+    /// Returns the next page as the shard sent it, with names locked by moves resolved. The page may be empty
+    /// even if [`Listing::has_ended`] is false. Hard links are not followed, and inodes of other shards have
+    /// no attributes.
     #[doc(hidden)]
     pub fn next_entries(&mut self) -> BoxFuture<'_, Result<Vec<pb::Entry>>> {
         Box::pin(async move {
@@ -354,19 +367,20 @@ impl Listing {
                 } else {
                     self.settled(entry, &mut moves).await?
                 };
-                // A listing of the past has a placeholder only to ask whether its name was exchanged.
+                // In a historical listing, the shard returns a placeholder only so that the client can check
+                // whether its name was exchanged.
                 page.extend(entry.filter(|entry| !entry.placeholder || self.options.at.is_unset()));
             }
             Ok(page)
         })
     }
 
-    /// Waits until the names that were moved away, and belong in this page of the dead map, have arrived there. A move is answered
-    /// while its old name is still a locked entry of the living map (XD-12).
+    /// Waits until names that were moved away, and belong in this page of the dead map, have arrived there. A
+    /// move is acknowledged while its old name is still a locked entry of the living map (XD-12).
     async fn await_moves(&self, page: &pb::ListReply) -> Result<()> {
         let last = page.entries.last().map_or(&page.looked_at, |entry| (&entry.name).max(&page.looked_at));
         let prefix = self.options.prefix.clone();
-        // A listing that begins among the deaths of one name includes that name.
+        // A listing that starts partway through the dead entries of a name includes that name.
         let after = if self.after_name == prefix { Bytes::new() } else { self.after_name.clone() };
         let options = ListOptions { prefix, after, ..ListOptions::default() };
         let mut living =
@@ -384,13 +398,14 @@ impl Listing {
         Ok(())
     }
 
-    /// Notes where the next page begins. Pages must go on, or a listing would never end.
+    /// Records where the next page begins. Fails if the page makes no progress, because the listing would
+    /// otherwise never end.
     fn go_on(&mut self, reply: &pb::ListReply) -> Result<()> {
         let place = |name, died_at| place(name, died_at, self.newest_first);
         let ordered =
             reply.entries.is_sorted_by(|a, b| place(&a.name, a.died_at) < place(&b.name, b.died_at));
         let end = match reply.entries.last() {
-            // It has looked further than it has found something.
+            // The shard scanned beyond the last entry that it returned.
             _ if !reply.looked_at.is_empty() => Some((&reply.looked_at, reply.looked_at_died_at)),
             last => last.map(|last| (&last.name, last.died_at)),
         };
@@ -407,7 +422,7 @@ impl Listing {
         Ok(())
     }
 
-    /// What a name is that a move or an exchange has locked; `None`: it is not there.
+    /// Resolves an entry that is locked by a move or an exchange. Returns `None` if the name does not exist.
     async fn settled(&self, entry: pb::Entry, moves: &mut Moves) -> Result<Option<pb::Entry>> {
         let (target, created_at) = match moves.fate(&self.client, entry.locked_by).await? {
             Some(Fate::There) => return Ok(Some(entry)),
@@ -432,8 +447,9 @@ impl Listing {
         }))
     }
 
-    /// Attributes the page came without: of inodes of other shards, and of what was exchanged. Living hard links give way to
-    /// their versions.
+    /// Fetches the attributes that are missing from the page: those of inodes on other shards and of
+    /// exchanged entries. Also replaces the targets of living hard links with the versions that they point
+    /// to.
     async fn complete(&self, page: &mut [Listed]) -> Result<()> {
         let keeps_links = self.keeps_links || self.options.dead;
         let passes_links = !keeps_links && !self.only_settled && !self.locked_are_there;
@@ -450,7 +466,8 @@ impl Listing {
         let stats = missing.into_iter().map(|(n, target)| async move { (n, then.stat_inode(target).await) });
         let mut stats = stream::iter(stats).buffer_unordered(STATS_IN_FLIGHT);
         while let Some((n, metadata)) = stats.next().await {
-            // Gone since, collected, or outside the user's grants: listed without.
+            // An inode that has since been deleted or collected, or is outside the user's grants, is listed
+            // without metadata.
             let is_foreign = metadata.as_ref().is_err_and(ClientError::is_outside_grants);
             page[n].entry.metadata = if is_foreign { None } else { if_found(metadata)? };
         }
@@ -461,7 +478,8 @@ impl Listing {
     }
 }
 
-/// Where a page has come to; 0 stands for all deaths of the name.
+/// Returns the sort key of a position in a listing. A `died_at` of 0 sorts after all dead entries of the
+/// name.
 fn place(name: &Bytes, died_at: u64, newest_first: bool) -> (&Bytes, u64) {
     (name, if died_at == 0 || newest_first { u64::MAX - died_at } else { died_at })
 }

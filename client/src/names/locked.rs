@@ -1,4 +1,5 @@
-//! Names that a move or an exchange has locked. The coordinator knows whether they are still there.
+//! Resolves names that are locked by a move or an exchange. Only the coordinator knows whether they still
+//! exist.
 
 use eggs_proto::{InodeId, Time, pb};
 use eggs_wire::entropy;
@@ -8,16 +9,16 @@ use crate::Client;
 use crate::connection::ask::Deadline;
 use crate::error::{ClientError, Refusal, Result};
 
-/// What a locked name is.
+/// The state of a locked name, given the outcome of the transaction that locked it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fate {
     There,
     Gone,
-    /// It leads to this inode instead, since then.
+    /// The name was exchanged, and has pointed to this inode since this time.
     Leads(InodeId, Time),
 }
 
-/// What a reader has learned about moves, all as of one instant.
+/// Cached outcomes of the moves that a reader has encountered, all as of one instant.
 #[derive(Debug)]
 pub(crate) struct Moves {
     at: Time,
@@ -29,7 +30,7 @@ pub(crate) struct Moves {
 }
 
 impl Moves {
-    /// `at` unset is now.
+    /// Creates an empty cache for the instant `at`. An unset `at` means the present.
     pub fn new(client: &Client, at: Time) -> Moves {
         let deadline = client.shared.deadline();
         let backoff = Backoff::default();
@@ -39,8 +40,9 @@ impl Moves {
         Moves { at, moved, not_moved, exchanged, deadline, backoff }
     }
 
-    /// What the name was at that instant; asks the coordinator once. `None` if the move is over and locks
-    /// nothing any more: then the name must be looked at again.
+    /// Returns the state, at the cache's instant, of the name that `transaction` has locked. The
+    /// coordinator's answer is cached. Returns `None` if the move has finished and no longer locks anything,
+    /// in which case the caller must look the name up again.
     pub async fn fate(&mut self, client: &Client, transaction: u64) -> Result<Option<Fate>> {
         if self.moved.contains(&transaction) {
             return Ok(Some(Fate::Gone));
@@ -62,7 +64,7 @@ impl Moves {
                 Fate::There
             }
             pb::MoveOutcome::MoveOver => {
-                // A replica that does not know the move yet will learn of it.
+                // Back off: a replica that has not seen the move yet will catch up.
                 if !self.deadline.sleep(self.backoff.pause(entropy())).await {
                     return Err(ClientError::protocol("a name is still locked by a finished move"));
                 }
@@ -83,7 +85,8 @@ impl Moves {
 }
 
 impl Client {
-    /// Waits for the last step of a move that has happened. Does not wait for a move that has not.
+    /// Waits for the last step of a move that has taken effect. Returns immediately if the move has not taken
+    /// effect.
     pub(crate) async fn await_move(&self, transaction: u64, what: &str) -> Result<()> {
         let deadline = self.shared.deadline();
         let mut backoff = Backoff::default();

@@ -1,7 +1,8 @@
-//! Under the policy `object-lock`, versions stay at their keys (ADR 0081).
+//! Checks that keep versions at their S3 keys under the policy `object-lock` (ADR 0081).
 //!
-//! A directory takes all its versions along, and its shard does not know whether one of them is locked. So every move, undelete and `publish`
-//! asks here. Shards and the coordinator do so through the registry, for the clients that do not.
+//! Moving a directory moves all its versions, and its shard does not know whether any of them is locked. So
+//! every move, undelete and `publish` runs these checks. For clients that skip them, the shards and the
+//! coordinator run them through the registry.
 
 use eggs_proto::names::MOVING;
 use eggs_proto::retention::Lifetime;
@@ -13,13 +14,13 @@ use crate::error::{ClientError, Refusal, Result};
 use crate::internal::Internal;
 use crate::types::{Death, ListOptions, Policies};
 
-/// What is about to lose its name.
+/// A directory entry that is about to lose its name.
 #[derive(Clone, Copy)]
 pub(crate) struct Leaving<'a> {
     pub parent: InodeId,
     pub name: &'a [u8],
     pub inode: InodeId,
-    /// Those that apply in `parent`. They may include the inode's own.
+    /// The policies that apply in `parent`. They may include the inode's own policies.
     pub policies: &'a Policies,
 }
 
@@ -27,7 +28,7 @@ pub(crate) fn has_object_lock(policies: &Policies) -> bool {
     Lifetime::ObjectLock.in_policies(policies).is_some()
 }
 
-/// Refuses to publish over a directory with these policies.
+/// Fails if `policies` forbid publishing over the directory that has them.
 pub(crate) fn check_may_replace(policies: &Policies, what: &str) -> Result<()> {
     if has_object_lock(policies) {
         return Err(refusal("a directory with the policy object-lock cannot be replaced", what));
@@ -42,7 +43,7 @@ pub(crate) fn refusal(rule: &str, what: &str) -> ClientError {
 }
 
 impl<'a> Internal<'a> {
-    /// The answer of the registry.
+    /// Checks, on behalf of the registry, that `op` leaves locked versions at their keys.
     pub fn check_keeps_keys(self, op: &'a pb::AllowMove) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let [directory, target, new_directory] = [op.directory, op.target, op.new_directory].map(InodeId);
@@ -64,7 +65,8 @@ impl<'a> Internal<'a> {
             if is_copy(&op.name) && directory == new_directory {
                 Ok(())
             } else {
-                // A listing of now would wait for the holder of the directory, whose release may be queued behind this move.
+                // Use an explicit instant. Listing the present would wait for the client that holds the
+                // directory, whose release may be queued behind this move.
                 self.0.stat_inode(target).await?;
                 self.0.check_not_pinned(directory, target, self.0.now(), "").await
             }
@@ -72,13 +74,15 @@ impl<'a> Internal<'a> {
     }
 }
 
-/// A move from another area ends with the rename of its copy.
+/// Returns whether `name` is the temporary name of a copy. A move from another area ends by renaming such a
+/// copy.
 fn is_copy(name: &[u8]) -> bool {
     name.starts_with(MOVING.as_bytes())
 }
 
 impl Client {
-    /// Refuses to remove or exchange a directory with its own `object-lock` while a version in it is locked.
+    /// Rejects removing or exchanging a directory that has its own `object-lock` policy while a version in it
+    /// is locked.
     pub(crate) fn check_may_remove<'a>(
         &'a self,
         directory: InodeId,
@@ -96,8 +100,8 @@ impl Client {
         })
     }
 
-    /// Refuses to move a directory that is below one with `object-lock`, unless it has no entries, living or dead. It sends no request
-    /// where that policy does not apply.
+    /// Rejects moving a directory that is below a directory with `object-lock`, unless it has no entries,
+    /// living or dead. Sends no request where that policy does not apply.
     pub(crate) async fn check_may_move(&self, leaving: Leaving<'_>, what: &str) -> Result<()> {
         if is_copy(leaving.name) || !leaving.inode.is_directory() || !has_object_lock(leaving.policies) {
             return Ok(());
@@ -119,7 +123,7 @@ impl Client {
         Ok(())
     }
 
-    /// Refuses to undelete a directory elsewhere, if it could not be moved there either.
+    /// Rejects undeleting a directory to another path if it could not be moved there either.
     #[doc(hidden)]
     pub fn check_may_undelete<'a>(
         &'a self,
@@ -149,13 +153,14 @@ impl Client {
 
     fn is_pinned(&self, parent: InodeId, directory: InodeId, at: Time) -> BoxFuture<'_, Result<bool>> {
         Box::pin(async move {
-            // The policy may be only the directory's own, which moves with it.
+            // The policy may be set only on the directory itself, in which case it moves with the directory.
             if !has_object_lock(self.directory_inode(parent).await?.policies()) {
                 return Ok(false);
             }
             let mut living =
                 self.list_inode(directory, ListOptions { at, page: 1, ..ListOptions::default() });
-            // In this order, an entry that dies meanwhile is still found.
+            // Check the living map first, so that an entry that is deleted in between is still found in the
+            // dead map.
             Ok(living.next().await?.is_some() || self.has_dead_entries(directory).await?)
         })
     }

@@ -1,7 +1,8 @@
-//! Extended attributes, and what else a new file or directory gets beside [`NewAttributes`](crate::NewAttributes).
+//! Extended attributes and other attributes that a new file or directory gets in addition to
+//! [`NewAttributes`](crate::NewAttributes).
 //!
-//! It gets them together with its name. Hosts of earlier versions ignore them: while there are any in the cluster, they are set as
-//! soon as it has its name.
+//! They are normally set atomically with the name. Hosts running earlier versions ignore them, so while the
+//! cluster has such hosts, they are set in a separate request right after the name is created.
 
 use std::ops::Range;
 
@@ -12,7 +13,7 @@ use crate::Client;
 use crate::error::{ClientError, Result};
 use crate::types::{AttributeChanges, MoreAttributes};
 
-/// More attributes, by when a file or directory gets them.
+/// Additional attributes of a new file or directory, split by when they are set.
 #[derive(Debug, Default)]
 pub(crate) struct More {
     pub with_name: Option<pb::MoreAttributes>,
@@ -20,14 +21,16 @@ pub(crate) struct More {
 }
 
 impl More {
-    /// Has the shard take mode, owner and ACL from the file that is replaced, as they are at that instant.
+    /// Makes the shard copy the mode, owner and ACL from the file that is replaced, as of the instant of
+    /// replacement.
     pub fn inherit_permissions(&mut self) {
         self.with_name.get_or_insert_default().set_inheritance(pb::Inheritance::Permissions);
     }
 }
 
 impl Client {
-    /// Numbers that nobody else gets, for [`MoreAttributes::identity`] of files that a program handles before they are published.
+    /// Allocates a range of unique numbers, for [`MoreAttributes::identity`] of files that a program handles
+    /// before they are published.
     #[doc(hidden)]
     pub async fn take_numbers(&self) -> Result<Range<u64>> {
         let op = pb::write_op::Op::TakeNumbers(pb::TakeNumbers {});
@@ -42,7 +45,8 @@ impl Client {
         }
     }
 
-    /// `exists`: the file was begun before, perhaps without them.
+    /// Decides whether `given` is set together with the name or afterwards. `exists` means that the file was
+    /// started earlier, possibly without these attributes.
     pub(crate) fn more(&self, given: MoreAttributes, exists: bool) -> More {
         if given == MoreAttributes::default() {
             return More::default();
@@ -55,7 +59,7 @@ impl Client {
         }
     }
 
-    /// Gives a file or directory what it did not get with its name.
+    /// Sets the attributes that a file or directory did not get together with its name.
     pub(crate) async fn give_afterwards(
         &self,
         file: InodeId,

@@ -7,7 +7,8 @@ use eggs_proto::limits::PATH_BYTES_MAX;
 
 use crate::error::{ClientError, Refusal, Result};
 
-/// The names on the way from the root. `.` and empty names are left out; `..` takes one back, as text.
+/// The components of a path, starting at the root. `.` and empty components are dropped, and `..` is resolved
+/// lexically.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Path {
     pub names: Vec<Bytes>,
@@ -27,7 +28,7 @@ impl Path {
         Ok(path)
     }
 
-    /// Continues from here along a relative path. Returns how many levels that leads above the beginning of this path.
+    /// Appends a relative path. Returns the number of levels by which it climbs above the start of this path.
     pub fn extend(&mut self, text: &[u8]) -> usize {
         let mut above = 0;
         for name in text.split(|&byte| byte == b'/') {
@@ -40,7 +41,7 @@ impl Path {
         above
     }
 
-    /// The path of the parent directory, and the last name; `None` for the root.
+    /// Splits the path into its parent directory and its last component. Returns `None` for the root.
     pub fn split(mut self) -> Option<(Path, Bytes)> {
         let name = self.names.pop()?;
         Some((self, name))

@@ -1,9 +1,10 @@
 //! Reading a tree while [`Client::publish`] replaces it (CL-52).
 //!
-//! The old tree is removed name by name, and a reader that has found one of its directories must not take the rest for the whole.
-//! So `publish` marks the top of the old tree ([`Client::begin_removal`]), and waits for [`PUBLISH_PAUSE`] before it removes
-//! anything. A reader that has seen no mark above a directory can trust all answers that arrive within that time. After a later
-//! answer, it looks for the mark again.
+//! The old tree is removed name by name, so a reader that has found one of its directories must not mistake
+//! the remaining entries for the full contents. `publish` therefore marks the top of the old tree
+//! ([`Client::begin_removal`]), and waits for [`PUBLISH_PAUSE`] before it removes anything. A reader that has
+//! seen no mark above a directory can trust all replies that arrive within that time. After a later reply, it
+//! checks for the mark again.
 
 use std::collections::HashMap;
 use std::iter;
@@ -19,30 +20,34 @@ use crate::Client;
 use crate::error::{Result, if_found};
 use crate::types::{Entry, ListOptions, Metadata};
 
-/// An extended attribute of a directory: when the removal of all in it began, in nanoseconds.
+/// Name of the extended attribute that records when the removal of a directory's contents began, in
+/// nanoseconds.
 pub(crate) const REMOVAL_BEGAN: &[u8] = b"eggs.removal_began";
-/// How long [`Client::publish`] leaves the old tree whole after it has replaced it. By then, mounts with the default options
-/// have forgotten its names.
+/// How long [`Client::publish`] leaves the old tree intact after replacing it. By then, its names have
+/// expired from the caches of mounts with the default options.
 pub const PUBLISH_PAUSE: Duration = Duration::from_millis(1500);
-/// The most directories that a view remembers. When there are more, it begins again.
+/// Maximum number of directories that a view caches. The cache is cleared when it is full.
 const DIRECTORIES_MAX: usize = 1 << 16;
-/// A mark that is more directories above is not found. Looking for it would take longer than the answer can be trusted.
+/// Maximum number of ancestors that are checked for a removal mark. Checking more would take longer than the
+/// result can be trusted.
 const LEVELS_MAX: usize = 64;
-/// The mark of any other removal counts for this long. It stays for ever if the removal is interrupted.
+/// How long the mark of a removal other than by `publish` is honored. The mark itself stays forever if the
+/// removal is interrupted.
 const OTHERS_COUNT_FOR: Duration = Duration::from_secs(60);
 
-/// How far the removal of a directory has come.
+/// The progress of a directory's removal.
 #[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RemovalState {
     NotBegun,
-    /// The removal of its tree began recently. It may have been refused or interrupted since, so the directory may stay.
+    /// The removal of the directory's tree began recently. It may have been rejected or interrupted since, so
+    /// the directory may remain.
     Begun,
-    /// It was removed, or is in a tree that [`Client::publish`] has replaced.
+    /// The directory was removed, or is in a tree that [`Client::publish`] has replaced.
     Gone,
 }
 
-/// Looks for removals of trees that have begun since an instant.
+/// Detects tree removals that began at or after a given instant.
 #[derive(Debug)]
 pub(crate) struct Removals {
     since: Time,
@@ -52,7 +57,7 @@ pub(crate) struct Removals {
 
 #[derive(Debug, Clone, Copy)]
 struct Unmarked {
-    /// When there was no mark on the directory or above it.
+    /// When the directory and its ancestors were last seen without a removal mark.
     seen: Instant,
     parent: InodeId,
 }
@@ -62,7 +67,8 @@ impl Removals {
         Removals { since, made: Instant::now(), unmarked: Mutex::default() }
     }
 
-    /// When the directory was last seen without a mark above it, if `publish` cannot have removed anything in it since.
+    /// Returns when the directory was last seen without a removal mark above it, provided that this is so
+    /// recent that `publish` cannot have removed anything in it since.
     fn trusted(&self, directory: InodeId) -> Option<Instant> {
         let seen = match directory {
             InodeId::ROOT => Instant::now(),
@@ -71,7 +77,7 @@ impl Removals {
         (seen.elapsed() < PUBLISH_PAUSE).then_some(seen)
     }
 
-    /// `directories`: each with its parent.
+    /// Records that `directories`, given as pairs of directory and parent, had no removal mark at `seen`.
     fn note(&self, directories: impl IntoIterator<Item = (InodeId, InodeId)>, seen: Instant) {
         let mut unmarked = self.unmarked.lock();
         if unmarked.len() >= DIRECTORIES_MAX {
@@ -82,16 +88,18 @@ impl Removals {
         );
     }
 
-    /// A request that was sent at `asked` has found these directories in `parent`, so they can be trusted as long as that.
+    /// Records that a request sent at `asked` found the directories `below` in `parent`. They can be trusted
+    /// for as long as the parent and that reply.
     pub fn have_found(&self, parent: InodeId, below: impl IntoIterator<Item = InodeId>, asked: Instant) {
         if let Some(seen) = self.trusted(parent) {
             self.note(below.into_iter().map(|directory| (directory, parent)), seen.min(asked));
         }
     }
 
-    /// When the removal began of a tree that the directory is in. `None`: what was read of the directory so far is whole.
+    /// Returns when the removal of a tree that contains `directory` began. `None` means that everything read
+    /// from the directory so far is complete.
     pub async fn above(&self, client: &Client, directory: InodeId) -> Result<Option<Time>> {
-        // The directories that were above it are asked for together.
+        // Stat the previously known ancestors concurrently.
         let parent = |below: &InodeId| self.unmarked.lock().get(below).map(|known| known.parent);
         let known =
             iter::successors(Some(directory), parent).take_while(|above| self.trusted(*above).is_none());
@@ -126,14 +134,15 @@ impl Removals {
 }
 
 impl Client {
-    /// Whether a directory was removed, or is in a tree that [`Client::publish`] is removing, or in one whose removal has just begun
-    /// ([`Client::begin_removal`]). If not, `publish` removes nothing in it until [`PUBLISH_PAUSE`] after this call began.
+    /// Returns whether a directory was removed, is in a tree that [`Client::publish`] is removing, or is in a
+    /// tree whose removal has just begun ([`Client::begin_removal`]). If not, `publish` removes nothing in it
+    /// until [`PUBLISH_PAUSE`] after this call began.
     #[doc(hidden)]
     pub async fn is_being_removed(&self, directory: InodeId) -> Result<bool> {
         Ok(self.removal_state(directory).await? != RemovalState::NotBegun)
     }
 
-    /// Tells the cases of [`Client::is_being_removed`] apart.
+    /// Like [`Client::is_being_removed`], but reports which of the cases applies.
     #[doc(hidden)]
     pub async fn removal_state(&self, mut directory: InodeId) -> Result<RemovalState> {
         for _ in 0..LEVELS_MAX {
@@ -149,7 +158,8 @@ impl Client {
             if let Some(began) = said_to_begin(&metadata, Time::ZERO..=Time::MAX) {
                 let is_recent = self.now().since(began) < OTHERS_COUNT_FOR;
                 match self.entry_of(parent, directory).await? {
-                    // A directory that got its name after the mark was undeleted, or rescued.
+                    // A directory that got its name after the mark was set has been undeleted or rescued, so
+                    // the mark is stale.
                     Some(entry) if entry.created_at > began => {}
                     Some(entry) if entry.name.ends_with(REPLACED) => return Ok(RemovalState::Gone),
                     Some(_) if !is_recent => {}
@@ -161,14 +171,14 @@ impl Client {
         Ok(RemovalState::NotBegun)
     }
 
-    /// The entry of `parent` that leads to `inode`. This reads all entries before it. `None`: no entry leads to it, or `parent` was
-    /// removed.
+    /// Returns the entry of `parent` that points to `inode`, by reading all entries before it. Returns `None`
+    /// if there is no such entry, or if `parent` was removed.
     #[doc(hidden)]
     pub async fn entry_of(&self, parent: InodeId, inode: InodeId) -> Result<Option<Entry>> {
         self.list_inode(parent, ListOptions::default()).entry_of(inode).await
     }
 
-    /// The directory that a removed one was in. Null if that is not known.
+    /// Returns the last parent of a removed directory, or the null inode if it is unknown.
     pub(crate) async fn last_parent(&self, removed: InodeId) -> Result<InodeId> {
         if !self.shared.map().has_level_past {
             return Ok(InodeId::NULL);
@@ -180,7 +190,8 @@ impl Client {
     }
 }
 
-/// When the removal of a directory began that had its name in this time. One before was undone.
+/// Returns the start time in the directory's removal mark, if it falls within `named`, the period during
+/// which the directory had its name. An earlier mark belongs to a removal that was undone.
 pub(crate) fn said_to_begin(directory: &Metadata, named: RangeInclusive<Time>) -> Option<Time> {
     let (_, began) = directory.xattrs.iter().find(|(name, _)| name == REMOVAL_BEGAN)?;
     let began = Time(std::str::from_utf8(began).ok()?.parse().ok()?);

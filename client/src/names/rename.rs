@@ -1,4 +1,4 @@
-//! Moves: names that lead elsewhere afterwards, one or two at an instant.
+//! Atomic moves and exchanges of names.
 
 use bytes::Bytes;
 use eggs_proto::pb::write_op;
@@ -16,10 +16,11 @@ use crate::{Client, Directory};
 
 /// # Moving
 impl Client {
-    /// Moves a file, link or directory to exactly `to`. Returns what was replaced.
+    /// Moves a file, link or directory to exactly `to`. Returns the inode that was replaced, if any.
     ///
     /// # Errors
-    /// [`ClientError::is_object_locked`]: it is a locked file, or a directory below the policy `object-lock` that has or had entries.
+    /// [`ClientError::is_object_locked`] if the source is a locked file, or a directory below the policy
+    /// `object-lock` that has or had entries.
     pub async fn rename(
         &self,
         from: impl AsRef<[u8]>,
@@ -40,8 +41,8 @@ impl Client {
         Ok(moved.replaced)
     }
 
-    /// What is at a path goes under a name of a directory. `known`: the inode at the path, which is a name in the directory that
-    /// it starts from. Then it is not looked up first.
+    /// Moves the entry at the path `from` to `new_name` in `parent`. If `known` is set, `from` is a single
+    /// name in the start directory and `known` is its inode, which saves the initial lookup.
     pub(crate) fn rename_from<'a>(
         &'a self,
         start: &'a Start,
@@ -51,7 +52,8 @@ impl Client {
         words: RenameWords<'a>,
     ) -> BoxFuture<'a, Result<Moved>> {
         Box::pin(async move {
-            // What is known may be wrong, and the look-up that follows may be old by then.
+            // Allow an extra retry if the inode was passed in: it may be wrong, and the lookup that follows
+            // may itself be stale by the time of the move.
             let mut more_tries = 1 + u8::from(known.is_some());
             loop {
                 let from = from.clone();
@@ -66,7 +68,8 @@ impl Client {
                         (self.walk(start, from, want, words.from).await?, new.start())
                     }
                     (NewParent::At(path), _) => {
-                        // Without its attributes, a walk may end before it has seen the directory's own quota.
+                        // Unless it requests the directory's attributes, a walk may end before it has seen
+                        // the directory's own quota.
                         let attributes = from.names.split_last().is_none_or(|(_, above)| above != path.names);
                         let root = Start::root();
                         let new = (&root, path.clone(), Want { follow: true, attributes, ..want }, words.to);
@@ -119,17 +122,18 @@ impl Client {
         })
     }
 
-    /// Exchanges what two paths lead to, in one instant: files, links and directories in any mix. Both must
-    /// exist, and neither may be above the other.
+    /// Atomically exchanges the targets of two paths, which may be any mix of files, links and directories.
+    /// Both must exist, and neither may be an ancestor of the other.
     pub async fn exchange(&self, one: impl AsRef<[u8]>, other: impl AsRef<[u8]>) -> Result<()> {
         self.exchange_if(one.as_ref(), other.as_ref(), None).await
     }
 
-    /// As [`Client::exchange`], but only while the two paths lead to these two inodes.
+    /// Like [`Client::exchange`], but only if the two paths still resolve to the `expected` inodes.
     ///
     /// # Errors
-    /// `Changed`: one of them leads elsewhere by now. `Other`: the names are in one directory, and a host runs an earlier version,
-    /// which would exchange them whatever they lead to.
+    /// - `Changed` if one of the paths now resolves to another inode.
+    /// - `Other` if the names are in the same directory and a host runs an earlier version, which would
+    ///   exchange them regardless of their targets.
     pub async fn exchange_expected(
         &self,
         one: impl AsRef<[u8]>,
@@ -153,7 +157,7 @@ impl Client {
         self.exchange_from((&root, one, &one_text[..]), (&root, other, &other_text[..]), expected).await
     }
 
-    /// Exchanges what two paths lead to, each from its own start.
+    /// Exchanges the targets of two paths, each resolved from its own start directory.
     pub(crate) fn exchange_from<'a>(
         &'a self,
         (start, one, one_text): (&'a Start, Path, &'a str),
@@ -175,7 +179,8 @@ impl Client {
                 }
                 self.check_may_move(leaving(&first, &name), one_text).await?;
                 self.check_may_move(leaving(&second, &other_name), other_text).await?;
-                // `publish` expects its inodes, and has handed the policies over.
+                // Skip the expiry check for `publish`, which passes the expected inodes and has already
+                // handed the policies over.
                 if expected.is_none() {
                     self.check_expiry_stays(
                         leaving(&first, &name),
@@ -215,7 +220,7 @@ impl Client {
                 };
                 let are_files = !first.inode.is_directory() && !second.inode.is_directory();
                 let exchanged = if first.target() == second.target() {
-                    // It was moved from the one to the other between the two looks.
+                    // The inode was moved from one path to the other between the two lookups.
                     Err(ClientError::of(ShardError::Changed, &what))
                 } else if are_files
                     && let Some(result) =
@@ -249,7 +254,7 @@ fn leaving<'a>(walked: &'a Walked, name: &'a [u8]) -> Leaving<'a> {
     Leaving { parent: walked.directory, name, inode: walked.inode, policies: &walked.policies }
 }
 
-/// What a shard says of a move that it has made alone.
+/// Converts the reply to a move that a shard performed without the coordinator.
 fn moved(result: pb::WriteResult, words: RenameWords<'_>) -> Result<Moved> {
     let (reply, at) = link_reply(result, &words.from).map_err(|error| words.say(error))?;
     Ok(Moved { replaced: optional(reply.replaced), at: Some(at) })
@@ -273,13 +278,13 @@ fn local_exchange(op: &pb::ExchangeAcross) -> write_op::Op {
     })
 }
 
-/// The directory something is moved to.
+/// The destination directory of a move.
 pub(crate) enum NewParent {
     Is(Directory),
     At(Path),
 }
 
-/// Which of the two paths of a move a refusal is about.
+/// The source and destination paths of a move, used to attribute an error to the right path.
 #[derive(Clone, Copy)]
 pub(crate) struct RenameWords<'a> {
     pub from: &'a str,
@@ -287,10 +292,10 @@ pub(crate) struct RenameWords<'a> {
 }
 
 impl RenameWords<'_> {
-    /// `error` was made with the old path.
+    /// Attaches the right path to `error`, which was created with the source path.
     fn say(&self, error: ClientError) -> ClientError {
         match error.refusal() {
-            // The parent directories were checked before, so these refusals are about the new name.
+            // The parent directories were checked earlier, so these errors are about the new name.
             Some(
                 Refusal::Exists
                 | Refusal::NotDirectory

@@ -1,4 +1,4 @@
-//! A directory that takes the place of an empty one.
+//! Renaming with the semantics of rename(2), where a directory can replace an empty directory.
 
 use eggs_proto::{InodeId, ShardError, pb};
 use futures_util::future::BoxFuture;
@@ -8,16 +8,17 @@ use crate::error::{ClientError, Refusal, Result, if_found};
 use crate::names::locked_keys::Leaving;
 use crate::types::Replace;
 
-/// How often both names are looked up again because others have changed them.
+/// Maximum number of attempts when other clients keep changing the two names.
 const TRIES_MAX: usize = 8;
 
 impl Directory {
-    /// Moves what has a name here to a name in `directory`, as rename(2) does: a file replaces a file, and a directory replaces an
-    /// empty directory, at one instant. Returns what was replaced, which can be undeleted.
+    /// Moves the entry `from` of this directory to the name `to` in `directory`, as rename(2) does: a file
+    /// atomically replaces a file, and a directory an empty directory. Returns the replaced inode, which can
+    /// be undeleted.
     ///
     /// # Errors
-    /// `NotEmpty`: the directory that has the new name has entries. `Exists`: a directory has the new name, and a host runs 0.2.0 or
-    /// earlier.
+    /// - `NotEmpty` if the destination is a directory with entries.
+    /// - `Exists` if the destination is a directory and a host runs 0.2.0 or earlier.
     pub async fn rename_over(
         &self,
         from: impl AsRef<[u8]>,
@@ -53,7 +54,7 @@ impl Directory {
             if !replaced.is_directory() {
                 return refused(ShardError::NotDirectory);
             }
-            // Both came with level 3.
+            // Replacing a directory needs feature level 3, which also introduced leases.
             if !self.client.has_leases().await {
                 return refused(ShardError::Exists);
             }
@@ -73,7 +74,7 @@ impl Directory {
                 replaced_directory: replaced.0,
             };
             match self.client.shared.transact(op, &what).await {
-                // The next look says which of the two is gone.
+                // Retry: the next lookup shows which of the two names no longer exists.
                 Err(error) if error.is_not_found() => refused(ShardError::Changed),
                 moved => moved.map(|_| Some(replaced)),
             }

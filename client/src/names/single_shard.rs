@@ -1,6 +1,8 @@
-//! What one shard does without the coordinator, because it has both directories: one write instead of several.
+//! Operations that a shard performs without the coordinator because it owns both directories. They take one
+//! write instead of several.
 //!
-//! The coordinator can do all of it, too. [`eggs_client_core::single_shard`] says when it is asked after the shard (CL-16).
+//! The coordinator can also perform all of them. [`eggs_client_core::single_shard`] decides when to fall back
+//! from the shard to the coordinator (CL-16).
 
 use bytes::Bytes;
 use eggs_client_core::single_shard::{Next, next, refusal};
@@ -21,12 +23,13 @@ use crate::types::Made;
 use crate::{Client, Directory};
 
 impl Client {
-    /// Whether one shard can change both directories without the coordinator.
+    /// Returns whether one shard can change both directories without the coordinator.
     pub(crate) fn are_together(&self, one: InodeId, other: InodeId) -> bool {
         one.shard() == other.shard() && self.shared.map().has_level_past
     }
 
-    /// Has the shard of both directories run an operation alone. `None`: it has not happened and will not, and the coordinator can do it.
+    /// Runs an operation on the shard that owns both directories, without the coordinator. Returns `None` if
+    /// the operation has not happened and never will, so that the caller can fall back to the coordinator.
     pub(crate) async fn alone(
         &self,
         (one, other): (InodeId, InodeId),
@@ -51,7 +54,7 @@ impl Client {
         }
     }
 
-    /// Where new directories go that are made in this one.
+    /// Returns how new subdirectories of `directory` are placed on shards.
     pub(crate) async fn placing(&self, directory: InodeId) -> Result<pb::Placing> {
         if !self.shared.map().has_level_past {
             return Ok(pb::Placing::Unknown);
@@ -60,12 +63,12 @@ impl Client {
             return Ok(placing);
         }
         let reply = self.walk_once(directory, &[], Want::default(), &Moves::new(self, Time::ZERO)).await?;
-        // If the directory is gone, whoever makes the new one says so.
+        // If the directory was removed, the mkdir that follows reports the error.
         Ok(reply.map_or(pb::Placing::Unknown, |reply| reply.placing()))
     }
 
-    /// Makes directories, each in the one before, with one write of their parent's shard. Returns the last. `None`: ask the
-    /// coordinator.
+    /// Creates a chain of nested directories with one write to their parent's shard, and returns the
+    /// innermost. Returns `None` if the caller must use the coordinator instead.
     pub(crate) async fn mkdir_alone(&self, op: pb::LocalMkdir, what: &str) -> Result<Option<Made>> {
         let parent = InodeId(op.parent);
         let count = op.names.len() as u64;
@@ -77,14 +80,15 @@ impl Client {
             Some(write_result::Result::LocalMkdir(made)) => {
                 let last = InodeId(made.inode.saturating_add(count.saturating_sub(1)));
                 self.shared.placings.lock().learn(parent, made.placing());
-                // It is on the same shard.
+                // The new directory is on the same shard as its parent, so the same placement applies.
                 if !spreads && made.placing() != pb::Placing::Spreads {
                     self.shared.placings.lock().learn(last, made.placing());
                 }
                 Ok(Some(Made { inode: last, at: Some(Time(result.time)) }))
             }
             Some(write_result::Result::Error(error)) => {
-                // The disk has filled up since the shard said that they stay. The next ones may have room elsewhere.
+                // The disk has filled up since the shard reported that new directories stay on it. Forget the
+                // cached placement, because other shards may have free space.
                 if error.code == ShardError::NoSpace.code() {
                     self.shared.placings.lock().forget(parent);
                 }
@@ -96,8 +100,9 @@ impl Client {
 }
 
 impl Directory {
-    /// Removes files and links of a directory that was found in this one, and then the directory itself, with one write if one
-    /// shard has both. The results are those of the names, and that of the directory.
+    /// Removes `files` (files and links) from the subdirectory `directory`, and then the subdirectory itself.
+    /// Takes one write if both directories are on the same shard. Returns the result for each name, and the
+    /// result for the subdirectory.
     #[doc(hidden)]
     pub async fn remove_below(
         &self,
@@ -143,7 +148,8 @@ impl Directory {
                 });
             }
             let rmdir = match refusal(&rmdir) {
-                // It waits, or finds what has the name now.
+                // Fall back to a regular rmdir, which waits if necessary and looks up the name's current
+                // target.
                 Some(error) if error != ShardError::NotFound => self.rmdir(name).await.map(drop),
                 _ => done(rmdir, &what),
             };

@@ -1,6 +1,6 @@
-//! The tree as it was at one instant: every call that reads names, attributes and contents.
+//! Point-in-time views of the tree, with all calls that read names, attributes and contents.
 //!
-//! The reading calls of [`Client`] and [`Directory`] are those of a view of the present.
+//! The read methods of [`Client`] and [`Directory`] delegate to a view of the present.
 
 use std::sync::Arc;
 
@@ -19,9 +19,9 @@ use crate::{Client, Directory};
 
 /// The tree as it was at one instant ([`Client::at`]).
 ///
-/// Names, contents, sizes and checksums are exactly those of that instant. So are other attributes, unless they have changed
-/// very often since, and no snapshot has the instant
-/// ([`Metadata::is_later`]). Policies, access times and the parents of directories are the present ones.
+/// Names, contents, sizes and checksums are exactly those of that instant. So are the other attributes,
+/// unless they have changed very often since and no snapshot covers the instant ([`Metadata::is_later`]).
+/// Policies, access times and the parents of directories are always the current ones.
 #[derive(Debug, Clone)]
 pub struct View {
     pub(crate) client: Client,
@@ -30,23 +30,23 @@ pub struct View {
     removals: Option<Arc<Removals>>,
 }
 
-/// A directory as it was at one instant ([`View::directory`], [`Directory::at`]). It stays the same directory whatever
-/// happens to its name.
+/// A directory as it was at one instant ([`View::directory`], [`Directory::at`]). It stays the same directory
+/// whatever happens to its name.
 #[derive(Debug, Clone)]
 pub struct DirectoryView {
     pub(crate) directory: Directory,
     pub(crate) at: Time,
 }
 
-/// # Reading the past
+/// # Reading history
 impl Client {
-    /// The tree as it was at the instant `at`. If `at` is unset, each call reads the present.
+    /// Returns a view of the tree at the instant `at`. If `at` is unset, each call reads the present.
     pub fn at(&self, at: Time) -> View {
         View { client: self.clone(), at: self.shared.past(at), removals: None }
     }
 }
 
-/// The dead map is read as it is now.
+/// Sets the instant of a listing. The dead map is always read in its current state.
 fn options_at(at: Time, options: ListOptions) -> ListOptions {
     ListOptions { at: if options.dead { Time::ZERO } else { at }, ..options }
 }
@@ -56,20 +56,21 @@ impl View {
         &self.client
     }
 
-    /// For a program that walks through trees of the present. If [`Client::publish`] replaces a tree meanwhile, or `eggsctl rm -r`
-    /// begins to remove one, [`View::list`] and [`View::list_inode`] list its directories as they were before. Otherwise they would list
-    /// what is left of them. This costs up to one more request for each directory.
+    /// Protects a walk of the current tree against concurrent tree removals. If [`Client::publish`] replaces
+    /// a tree during the walk, or `eggsctl rm -r` begins to remove one, [`View::list`] and
+    /// [`View::list_inode`] list its directories as they were before, instead of listing what is left of
+    /// them. This costs up to one more request for each directory.
     #[must_use]
     pub fn with_whole_trees(self) -> View {
         View { removals: Some(Arc::new(Removals::since(self.client.now()))), ..self }
     }
 
-    /// The instant; unset is now.
+    /// Returns the instant of the view. An unset time means the present.
     pub fn time(&self) -> Time {
         self.at
     }
 
-    /// Where a path leads, and the path for people.
+    /// Resolves a path, and also returns it in human-readable form.
     pub(crate) fn find(&self, path: Path, want: Want) -> BoxFuture<'_, Result<(Walked, String)>> {
         Box::pin(async move {
             let what = path.to_string();
@@ -79,19 +80,21 @@ impl View {
         })
     }
 
-    /// The inode that a path leads to. A link at the end is not followed.
+    /// Resolves a path to its inode. A symbolic link in the last component is not followed.
     pub async fn resolve(&self, path: impl AsRef<[u8]>) -> Result<InodeId> {
         Ok(self.find(Path::parse(path.as_ref())?, Want::default()).await?.0.inode)
     }
 
-    /// Everything about what a path leads to. A link at the end is not followed.
+    /// Resolves a path, and returns all information about its target. A symbolic link in the last component
+    /// is not followed.
     pub async fn lookup(&self, path: impl AsRef<[u8]>) -> Result<Resolved> {
         let want = Want { attributes: true, ..Want::default() };
         let (walked, what) = self.find(Path::parse(path.as_ref())?, want).await?;
         walked.resolved(self.client(), &what)
     }
 
-    /// The attributes of what a path leads to. For a link they are its own, as with lstat.
+    /// Returns the attributes of the entry at a path. For a symbolic link, these are the link's own
+    /// attributes, as with lstat.
     pub async fn stat(&self, path: impl AsRef<[u8]>) -> Result<Metadata> {
         Ok(self.lookup(path).await?.metadata)
     }
@@ -101,7 +104,8 @@ impl View {
         Metadata::from_wire(inode, reply.attributes.ok_or_else(|| ClientError::other_reply("stat"))?)
     }
 
-    /// The path with all links resolved, which is where a write to it goes. The last name may be missing.
+    /// Returns the path with all symbolic links resolved, which is where a write to it would go. The last
+    /// component need not exist.
     pub async fn real_path(&self, path: impl AsRef<[u8]>) -> Result<Vec<u8>> {
         let want = Want { follow: true, as_far: true, last_may_miss: true, ..Want::default() };
         let (walked, _) = self.find(Path::parse(path.as_ref())?, want).await?;
@@ -109,7 +113,7 @@ impl View {
         Ok([b"/", &names.join(&b'/')[..]].concat())
     }
 
-    /// The directory at a path.
+    /// Opens the directory at a path.
     pub async fn directory(&self, path: impl AsRef<[u8]>) -> Result<DirectoryView> {
         let want = Want { attributes: true, follow: true, ..Want::default() };
         let (walked, what) = self.find(Path::parse(path.as_ref())?, want).await?;
@@ -117,7 +121,7 @@ impl View {
         Ok(directory.at(self.at))
     }
 
-    /// Lists a directory. The instant is that of the view, whatever `options` say.
+    /// Lists a directory at the instant of the view. The instant in `options` is ignored.
     pub async fn list(&self, path: impl AsRef<[u8]>, options: ListOptions) -> Result<Listing> {
         let want = Want { follow: true, ..Want::default() };
         let (walked, what) = self.find(Path::parse(path.as_ref())?, want).await?;
@@ -135,7 +139,7 @@ impl View {
         Listing::new(&self.client, directory, options_at(self.at, options), what.into()).despite(removals)
     }
 
-    /// The target of a symbolic link.
+    /// Returns the target of a symbolic link.
     pub async fn read_link(&self, path: impl AsRef<[u8]>) -> Result<Bytes> {
         let want = Want { spans: true, ..Want::default() };
         let (walked, what) = self.find(Path::parse(path.as_ref())?, want).await?;
@@ -144,14 +148,14 @@ impl View {
 }
 
 impl Directory {
-    /// This directory as it was at the instant `at`. If `at` is unset, each call reads the present.
+    /// Returns a view of this directory at the instant `at`. If `at` is unset, each call reads the present.
     pub fn at(&self, at: Time) -> DirectoryView {
         DirectoryView { directory: self.clone(), at: self.client.shared.past(at) }
     }
 }
 
 impl DirectoryView {
-    /// As [`Directory::versioned`].
+    /// See [`Directory::versioned`].
     #[doc(hidden)]
     pub fn versioned(&self) -> Option<eggs_proto::versions::Versioned> {
         self.directory.versioned()
@@ -161,7 +165,7 @@ impl DirectoryView {
         self.directory.inode
     }
 
-    /// Where a name leads, and its path for people.
+    /// Resolves a name, and also returns its human-readable path.
     fn find<'a>(&'a self, name: &'a [u8], want: Want) -> BoxFuture<'a, Result<(Walked, String)>> {
         Box::pin(async move {
             let what = self.directory.what(name);
@@ -172,7 +176,7 @@ impl DirectoryView {
         })
     }
 
-    /// Lists the directory. The instant is that of the view, whatever `options` say.
+    /// Lists the directory at the instant of the view. The instant in `options` is ignored.
     pub fn list(&self, options: ListOptions) -> Listing {
         let Directory { client, inode, text, .. } = &self.directory;
         Listing::new(client, *inode, options_at(self.at, options), text.clone())
@@ -185,7 +189,7 @@ impl DirectoryView {
         walked.resolved(&self.directory.client, &what)
     }
 
-    /// The directory with that name in this one.
+    /// Opens the subdirectory `name`.
     pub async fn directory(&self, name: impl AsRef<[u8]>) -> Result<DirectoryView> {
         let want = Want { attributes: true, follow: true, ..Want::default() };
         let (walked, what) = self.find(name.as_ref(), want).await?;
@@ -193,7 +197,7 @@ impl DirectoryView {
         Ok(DirectoryView { directory, at: self.at })
     }
 
-    /// The target of a symbolic link.
+    /// Returns the target of a symbolic link.
     pub async fn read_link(&self, name: impl AsRef<[u8]>) -> Result<Bytes> {
         let (walked, what) = self.find(name.as_ref(), Want { spans: true, ..Want::default() }).await?;
         self.directory.client.read_walked_link(walked, &what).await

@@ -1,5 +1,4 @@
-//! Finds the inode that a path leads to, with one request per host on the way. Symbolic links are followed
-//! here.
+//! Path resolution, with one request for each host along the path. Symbolic links are followed here.
 
 use std::borrow::Cow;
 use std::iter;
@@ -17,27 +16,29 @@ use crate::names::path::Path;
 use crate::names::removals::PUBLISH_PAUSE;
 use crate::types::{Metadata, Policies, Resolved};
 
-/// Links in one path; as Linux has it.
+/// Maximum number of symbolic links that are followed in one path, as on Linux.
 const LINKS_MAX: usize = 40;
 
-/// How far to go and what to bring.
+/// Options of a walk: how far to go and which data to return.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Want {
     pub at: Time,
     pub attributes: bool,
     pub spans: bool,
-    /// Whether to follow a link at the end too.
+    /// Whether to follow a symbolic link in the last component too.
     pub follow: bool,
-    /// Missing names are not an error: the walk ends at the last directory that exists.
+    /// If set, missing names are not an error, and the walk ends at the last directory that exists.
     pub as_far: bool,
-    /// With `as_far` and `follow`: the last name of a link's target may be missing too.
+    /// Allows the last component of a link's target to be missing too. Applies together with `allow_missing`
+    /// and `follow`.
     pub last_may_miss: bool,
-    /// With `as_far`: the walk also ends at a file on the way.
+    /// Ends the walk without an error at an intermediate component that is a file. Applies together with
+    /// `allow_missing`.
     pub stops: bool,
 }
 
 impl Want {
-    /// Asks for the names, or for as many of them as one request may have.
+    /// Builds the request for `names`, or for as many of them as fit in one request.
     fn request(self, start: InodeId, names: &[Bytes]) -> pb::Walk {
         pb::Walk {
             start: start.0,
@@ -54,32 +55,32 @@ impl Want {
 /// The arguments of [`Client::walk`].
 type Way<'a> = (&'a Start, Path, Want, &'a str);
 
-/// Where a walk ended.
+/// The result of a walk.
 #[derive(Debug, Default)]
 pub(crate) struct Walked {
     pub inode: InodeId,
-    /// If the last name is a hard link: the link, which has led to `inode`.
+    /// The link inode that pointed to `inode`, if the last component is a hard link.
     pub link: Option<InodeId>,
-    /// The directory of the last edge; null if there was none.
+    /// The directory that contains the last edge (directory entry), or null if no edge was traversed.
     pub directory: InodeId,
     pub created_at: Time,
     pub version: Option<pb::VersionState>,
     pub key_state: Option<pb::KeyState>,
-    /// The latest `created_at` of all edges on the way.
+    /// The latest `created_at` of all traversed edges.
     pub named_at: Time,
     pub attributes: Option<pb::Attributes>,
     pub spans: Vec<pb::Span>,
     pub all_spans: bool,
     pub composed: Option<pb::Composed>,
-    /// The policies of the directories on the way, without the defaults. Nearer ones win.
+    /// The policies of the traversed directories, without the defaults. Nearer directories take precedence.
     pub policies: Policies,
-    /// With [`Want::as_far`]: the names that are missing.
+    /// The components that do not exist, if [`PathWalkOptions::allow_missing`] is set.
     pub rest: Vec<Bytes>,
-    /// The names from the start to the inode, without links.
+    /// The components from the start to the inode, with symbolic links resolved.
     pub names: Vec<Bytes>,
 }
 
-/// Where to begin: a directory and what is inherited there.
+/// The starting point of a walk: a directory and the policies that it inherits.
 #[derive(Debug, Clone)]
 pub(crate) struct Start {
     pub inode: InodeId,
@@ -91,19 +92,21 @@ impl Start {
         Start::at(InodeId::ROOT)
     }
 
-    /// Begins at an inode where nothing is inherited.
+    /// Starts at `inode`, without inherited policies.
     pub fn at(inode: InodeId) -> Start {
         Start { inode, policies: Policies::default() }
     }
 }
 
 impl Walked {
-    /// What the last edge leads to, for requests that change it.
+    /// Returns the target of the last edge, for requests that modify the edge. For a hard link, this is the
+    /// link inode.
     pub fn target(&self) -> InodeId {
         self.link.unwrap_or(self.inode)
     }
 
-    /// Goes on from a hard link to its version. False: the reply has not said which that is.
+    /// Advances from a hard link to the version that it points to. Returns false if the reply did not
+    /// identify the version.
     fn pass_hard_link(&mut self) -> bool {
         let Some(pb::Attributes { inode, linked: Some(linked), .. }) = &mut self.attributes else {
             return false;
@@ -131,7 +134,7 @@ impl Walked {
 }
 
 impl Client {
-    /// Walks from `start` along `path`; `what` is the path for people.
+    /// Resolves `path` from `start`. `what` is the human-readable path for error messages.
     pub(crate) fn walk<'a>(
         &'a self,
         start: &'a Start,
@@ -145,7 +148,8 @@ impl Client {
         Box::pin(async move {
             let began = Instant::now();
             match self.walk_on(start, path.clone(), want, what, None).await {
-                // Between two requests of so slow a walk, `publish` may have replaced and emptied a directory on the way.
+                // The walk was slow enough for `publish` to have replaced and emptied a directory on the path
+                // between two requests, so retry.
                 Err(error) if error.is_not_found() && began.elapsed() >= PUBLISH_PAUSE => {
                     self.walk_on(start, path, want, what, None).await
                 }
@@ -154,7 +158,7 @@ impl Client {
         })
     }
 
-    /// Walks along two paths. If they begin on one shard, the first request is for both.
+    /// Resolves two paths. If they start on the same shard, the first request covers both.
     pub(crate) fn walk_both<'a>(
         &'a self,
         (start, path, want, what): Way<'a>,
@@ -178,7 +182,7 @@ impl Client {
         })
     }
 
-    /// Walks from the answer to the first request, if that was sent already.
+    /// Performs a walk, continuing from the reply `first` if the first request was already sent.
     fn walk_on<'a>(
         &'a self,
         start: &'a Start,
@@ -189,14 +193,15 @@ impl Client {
     ) -> BoxFuture<'a, Result<Walked>> {
         Box::pin(async move {
             let (mut start, mut path, mut first) = (Cow::Borrowed(start), path, first);
-            // Names at its end that are not of a link's target.
+            // Number of trailing components of the path that do not come from a link's target.
             let mut own = path.names.len();
             for _ in 0..=LINKS_MAX {
                 let (walked, consumed) = self.walk_to_link(&start, &path, want, what, first.take()).await?;
                 let at_end = consumed == path.names.len();
                 let rest = path.names.split_off(consumed);
                 if !walked.inode.is_symlink() || (at_end && !want.follow) {
-                    // A link to a name that does not exist, perhaps because the caller is about to make it.
+                    // The link points to a name that does not exist, perhaps because the caller is about to
+                    // create it.
                     if rest.len() > own && !(want.last_may_miss && rest.len() == 1) {
                         return Err(ClientError::not_found(what));
                     }
@@ -221,7 +226,8 @@ impl Client {
         })
     }
 
-    /// The directory above `directory`. Shards may have forgotten where it was at an earlier instant.
+    /// Returns the parent of `directory` as the start of a walk. Fails for a historical instant, because
+    /// shards may no longer know the directory's parent at that time.
     async fn parent_start(&self, directory: InodeId, at: Time, what: &str) -> Result<Start> {
         if !at.is_unset() {
             let reason = "in history, a link that leaves its directory needs the full path";
@@ -231,7 +237,8 @@ impl Client {
         Ok(self.directory_inode(parent.ok_or_else(|| ClientError::not_found(what))?).await?.start())
     }
 
-    /// Walks until the end or the first link; says how many names were consumed.
+    /// Walks to the end of the path or to the first symbolic link, and also returns the number of components
+    /// consumed.
     pub(crate) async fn walk_to_link(
         &self,
         start: &Start,
@@ -243,7 +250,8 @@ impl Client {
         let mut walked = Walked { inode: start.inode, policies: start.policies.clone(), ..Walked::default() };
         let mut consumed = 0;
         let mut moves = Moves::new(self, want.at);
-        // Each round gets further or ends: a name at least, what became of a move, or the attributes where the names end.
+        // Each iteration ends the loop or makes progress: it resolves at least one name, learns the outcome
+        // of a move, or fetches the attributes of the last component.
         loop {
             let names = &path.names[consumed..];
             let reply = match first.take() {
@@ -293,9 +301,9 @@ impl Client {
             }
             if consumed == path.names.len() {
                 let described = walked.attributes.is_some() || !(want.attributes || want.spans);
-                // Asked where it lives, and not there: gone.
+                // The inode's own shard was asked and has no attributes, so the inode no longer exists.
                 if !described && asked_at == walked.inode && !want.at.is_unset() {
-                    // The name was there then. What it led to was purged since.
+                    // The name existed at that instant, but its target has since been purged.
                     return Err(ClientError::collected(0, what));
                 }
                 if described || asked_at == walked.inode {

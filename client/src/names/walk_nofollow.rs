@@ -1,4 +1,5 @@
-//! A walk that follows no links, and says where it has stopped. The S3 gateway finds keys with it.
+//! A walk that does not follow symbolic links, and reports where it stopped. The S3 gateway uses it to look
+//! up keys.
 
 use bytes::Bytes;
 use eggs_client_core::versions::KeyVersion;
@@ -12,31 +13,31 @@ use crate::names::view::DirectoryView;
 use crate::names::walk::{Walked, Want};
 use crate::types::Metadata;
 
-/// Where [`DirectoryView::reach`] has ended.
+/// The point at which [`DirectoryView::reach`] stopped.
 #[doc(hidden)]
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Reached {
-    /// How many of the names are directories, and the last of those.
+    /// Number of leading names that are directories. `directory` is the last of these directories.
     pub depth: usize,
     pub directory: Directory,
-    /// That directory, or what the next name leads to.
+    /// The inode of `directory`, or the target of the next name if that is not a directory.
     pub inode: InodeId,
-    /// Since when the names lead there.
+    /// The time since which the names have resolved to `inode`.
     pub named_at: Time,
-    /// Of `inode`. It may be missing for a symbolic link.
+    /// The attributes of `inode`. They may be missing for a symbolic link.
     pub metadata: Option<Metadata>,
     pub areas: Vec<u64>,
-    /// The last edge, if it leads to a file. For a hard link, its target is the link.
+    /// The last edge (directory entry), if it points to a file. For a hard link, its target is the link.
     pub entry: Option<pb::Entry>,
-    /// Of the last edge.
+    /// The key state of the last edge.
     pub(crate) key_state: pb::KeyState,
-    /// The spans of `inode`, if they were asked for.
+    /// The spans of `inode`, if they were requested.
     pub(crate) opened: Option<(pb::Opened, String)>,
 }
 
 impl Reached {
-    /// The file as the living version of its key. It means nothing after a walk of the past.
+    /// Returns the file as the living version of its key. The result is meaningless after a historical walk.
     pub fn version(&self) -> Option<KeyVersion> {
         let entry = self.entry.clone()?;
         Some(KeyVersion::of(self.directory.versioned().as_ref(), self.directory.inode, entry))
@@ -44,7 +45,8 @@ impl Reached {
 }
 
 impl DirectoryView {
-    /// Follows names until one is missing or no directory. It takes one request for each host on the way.
+    /// Resolves `names` until a name is missing or is not a directory. Takes one request for each host along
+    /// the path.
     #[doc(hidden)]
     pub fn reach(&self, names: Vec<Bytes>, opens: bool) -> BoxFuture<'_, Result<Reached>> {
         Box::pin(async move {

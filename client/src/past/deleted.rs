@@ -1,4 +1,4 @@
-//! Deleted names: the deaths of a name, and bringing back what died.
+//! Deleted names: listing the deaths (deletions) of a name, and undeleting.
 
 use std::time::Duration;
 
@@ -19,13 +19,13 @@ use crate::names::walk::{Start, Want};
 use crate::totals::quota::CLAIMS_AT_ONCE;
 use crate::types::{AttributeChanges, Death, Entry, ListOptions, Resolved};
 
-/// A removal that was interrupted and begun again within this time counts as one removal.
+/// A removal that was interrupted and restarted within this time counts as one removal.
 const BROKEN_OFF: Duration = Duration::from_secs(3600);
-/// Deaths no further apart than this are of one removal ([`Client::removal_began`]).
+/// Maximum gap between deaths that count as part of the same removal ([`Client::removal_began`]).
 const ONE_REMOVAL: Duration = Duration::from_secs(60);
 
 impl Death {
-    /// `None` if the entry is of a living map.
+    /// Converts a dead entry of `directory`. Returns `None` for a living entry.
     pub fn of(directory: InodeId, entry: &Entry) -> Option<Death> {
         Some(Death {
             directory,
@@ -37,7 +37,7 @@ impl Death {
         })
     }
 
-    /// Whether the name was there at that instant.
+    /// Returns whether the entry existed at the instant `at`.
     pub fn was_there(&self, at: Time) -> bool {
         self.created_at <= at && at < self.died_at
     }
@@ -55,18 +55,20 @@ impl Death {
 
 /// # Deleted names
 impl Client {
-    /// Every death of the last name of a path, oldest first. A file that is replaced all the time has millions. The directories on
-    /// the way are those at the instant `at`; unset is now.
+    /// Lists every death (deletion or replacement) of the last component of a path, oldest first. A file that
+    /// is replaced constantly can have millions. The parent directories are resolved at the instant `at`, or
+    /// in the present if `at` is unset.
     ///
     /// # Errors
-    /// There was no such directory then. If nothing died there, that is not an error.
+    /// Fails if the parent directory did not exist at that instant. A name without deaths is not an error.
     pub async fn list_deaths(&self, path: impl AsRef<[u8]>, at: Time) -> Result<Deaths> {
         let (directory, name, _) = self.place_of(path.as_ref(), at).await?;
         let options = ListOptions { dead: true, prefix: name.clone(), ..ListOptions::default() };
         Ok(Deaths { listing: self.list_inode(directory, options), name })
     }
 
-    /// The directory in which the last name of a path was at the instant `at`, that name, and the path for people.
+    /// Returns the directory that contained the last component of a path at the instant `at`, that component,
+    /// and the human-readable path.
     pub(crate) async fn place_of(&self, path: &[u8], at: Time) -> Result<(InodeId, Bytes, String)> {
         let path = Path::parse(path)?;
         let what = path.to_string();
@@ -80,12 +82,13 @@ impl Client {
         Ok((walked.inode, name, what))
     }
 
-    /// The death that undeleting a path should undo. With `at`, it is the death of what was there at that
-    /// instant. Otherwise it is the newest death that still owns what died.
+    /// Returns the death that an undelete of `path` should undo. If `at` is set, this is the death of the
+    /// entry that existed at that instant. Otherwise it is the newest death that still owns its inode.
     ///
     /// # Errors
-    /// `NotFound`: nothing died there. `NotOwned`: what was there was moved away, or undeleted since.
-    /// `Exists`: it lives.
+    /// - `NotFound` if nothing was deleted at this path.
+    /// - `NotOwned` if the inode was moved away, or has been undeleted since.
+    /// - `Exists` if the entry is still alive.
     pub async fn death_of(&self, path: impl AsRef<[u8]>, at: Time) -> Result<Death> {
         let path = path.as_ref();
         let what = String::from_utf8_lossy(path).into_owned();
@@ -103,7 +106,7 @@ impl Client {
             if at.is_unset() {
                 return Err(self.no_death(deaths.directory(), deaths.name, &what).await);
             }
-            // It was there and never died, or the past has nothing of that name.
+            // Either the entry existed and was never deleted, or history has no entry of that name.
             self.at(at).lookup(path).await?;
             return Err(ClientError::refused(Refusal::Exists, "it was not deleted since then", &what));
         };
@@ -113,10 +116,11 @@ impl Client {
         Ok(death)
     }
 
-    /// The last death of a directory, whatever path it had. This reads all dead entries of its last parent.
+    /// Returns the most recent death of a directory, whatever path it had. This reads all dead entries of its
+    /// last parent.
     ///
     /// # Errors
-    /// `NotFound`: it was purged, or has never lost a name.
+    /// `NotFound` if the directory was purged, or has never lost a name.
     #[doc(hidden)]
     pub async fn last_death(&self, directory: InodeId) -> Result<Death> {
         let what = format!("inode {directory}");
@@ -140,12 +144,12 @@ impl Client {
         last.ok_or_else(missing)
     }
 
-    /// The refusal for a name of which there is no death. Its deaths may have been purged or collected. Then the refusal also says
-    /// since when none are missing.
+    /// Builds the error for a name that has no deaths. If its deaths may have been purged or collected, the
+    /// error also states since when history is complete.
     async fn no_death(&self, directory: InodeId, name: Bytes, what: &str) -> ClientError {
         let reason = "nothing of that name was deleted here";
-        // There were no names in the first nanosecond of 1970. But a directory that has lost names refuses that instant, and says which
-        // is the first that it can answer for.
+        // Probe the first nanosecond of 1970, when no names existed. A directory that has lost history
+        // rejects that instant, and reports the earliest instant for which it can answer.
         let want = Want { at: Time::ZERO.next(), ..Want::default() };
         match self.walk(&Start::at(directory), Path { names: vec![name] }, want, what).await {
             Err(ClientError::Refused { kind: Refusal::Other, reason: lost, .. }) => {
@@ -156,12 +160,14 @@ impl Client {
         }
     }
 
-    /// Brings back what died, under a name that is free: the target of the death lives again from now on. A
-    /// directory comes back empty, with its dead entries. Returns when the new name was made.
+    /// Restores the target of `death` under an unused name. The target is alive again from now on. A
+    /// directory is restored empty, with its dead entries. Returns when the new name was created.
     ///
     /// # Errors
-    /// `NotOwned`: it was moved away, or undeleted since. `Exists`: the name is taken. `NotFound`: it was
-    /// purged, or `directory` itself was removed. `PermissionDenied`: it would take locked versions away from their paths.
+    /// - `NotOwned` if the target was moved away, or has been undeleted since.
+    /// - `Exists` if the name is taken.
+    /// - `NotFound` if the target was purged, or `directory` itself was removed.
+    /// - `PermissionDenied` if the undelete would take locked versions away from their paths.
     pub async fn undelete(&self, death: &Death, directory: InodeId, name: impl AsRef<[u8]>) -> Result<Time> {
         let what = String::from_utf8_lossy(name.as_ref()).into_owned();
         let new_name = Bytes::copy_from_slice(check_name(name.as_ref(), &what)?);
@@ -190,8 +196,8 @@ impl Client {
         undeleted.map_err(|error| not_there(error, &what))
     }
 
-    /// Brings back many files and links of one directory under the names they had, many in one request. The
-    /// results are in the order of the deaths.
+    /// Restores files and links of one directory under their former names, in batched requests. The results
+    /// are in the order of `deaths`.
     pub fn undelete_many<'a>(
         &'a self,
         directory: InodeId,
@@ -226,11 +232,11 @@ impl Client {
         self.shared.write_each(directory.shard(), deaths, op, answer).await
     }
 
-    /// Records when the removal of a directory and all that is in it begins, for [`Client::removal_began`].
-    /// Call it before anything is removed.
+    /// Records the start of the recursive removal of a directory, for [`Client::removal_began`]. Call this
+    /// before removing anything.
     #[doc(hidden)]
     pub async fn begin_removal(&self, directory: &Resolved) -> Result<()> {
-        // What was heard just now is earlier than all that is asked for from here on.
+        // The latest time received from the cluster precedes all requests that are sent from here on.
         let now = self.shared.heard();
         let before = said_to_begin(&directory.metadata, directory.created_at..=now);
         if before.is_some_and(|before| now.since(before) < BROKEN_OFF) {
@@ -241,7 +247,8 @@ impl Client {
         self.set_attributes_inode(directory.inode, changes).await
     }
 
-    /// Takes back a removal that began no later than `began`, unless the directory is gone by now.
+    /// Clears the mark of a removal that began no later than `began`, unless the directory has been removed
+    /// by now.
     pub(crate) async fn cancel_removal(&self, directory: InodeId, began: Time) -> Result<()> {
         let metadata = self.stat_inode(directory).await?;
         if metadata.parent.is_none_or(InodeId::is_null)
@@ -257,16 +264,17 @@ impl Client {
         .await
     }
 
-    /// When the removal began that ended with this death of a directory. If that was not recorded
-    /// ([`Client::begin_removal`]), it is guessed: going back from that death, the last deaths of names in
-    /// the directory and below that follow one another within a minute belong to one removal.
+    /// Returns the start of the removal that ended with this death of a directory. If the start was not
+    /// recorded ([`Client::begin_removal`]), it is estimated by going back from that death: the last deaths
+    /// of names in and below the directory belong to one removal as long as they follow one another within a
+    /// minute.
     #[doc(hidden)]
     pub async fn removal_began(&self, death: &Death) -> Result<Time> {
         let metadata = self.stat_inode(death.target).await?;
         if let Some(began) = said_to_begin(&metadata, death.created_at..=death.died_at) {
             return Ok(began);
         }
-        // Trees are deeper than a stack: the directories on the way down wait here.
+        // Keep the ancestors on an explicit stack, because a tree can be too deep for recursion.
         let mut above = Vec::new();
         let mut here = self.removal_of(death.target, death.died_at).await?;
         loop {
@@ -283,13 +291,13 @@ impl Client {
         }
     }
 
-    /// The directory at a path, and when the last removal that it came back from began and ended. Some of
-    /// what was removed with it may not be back. `None` if it was not removed, or if it is not known when
-    /// that began.
+    /// Returns the directory at a path, and the start and end of the last removal from which it was restored.
+    /// Some entries that were removed with it may not have been restored. Returns `None` if it was never
+    /// removed, or if the start of the removal is unknown.
     #[doc(hidden)]
     pub async fn undone_removal(&self, path: impl AsRef<[u8]>) -> Result<Option<(InodeId, Time, Time)>> {
         let directory = self.stat(path.as_ref()).await?;
-        // A file may have died a million times under its name.
+        // Skip files, whose names can have millions of deaths.
         if !directory.is_directory() {
             return Ok(None);
         }
@@ -304,7 +312,7 @@ impl Client {
         Ok(removal)
     }
 
-    /// What died last under each name of a directory that died itself then.
+    /// Collects the last death of each name in a directory that was itself removed at `died_at`.
     async fn removal_of(&self, directory: InodeId, died_at: Time) -> Result<Removal> {
         let options = ListOptions { dead: true, until: died_at.next(), ..ListOptions::default() };
         let mut listing = self.list_inode(directory, options);
@@ -319,7 +327,7 @@ impl Client {
             page.iter().filter_map(|entry| last.next(entry)).for_each(&mut take);
         }
         last.end().into_iter().for_each(&mut take);
-        // Names that were purged or collected since may have been the first to go.
+        // Names that have since been purged or collected may have been the first to be deleted.
         let lost = self.last_lost_death(directory).await?;
         if !lost.is_unset() {
             deaths.push((lost, InodeId::NULL));
@@ -329,17 +337,18 @@ impl Client {
     }
 }
 
-/// A directory whose removal is followed back.
+/// The state of one directory while its removal is traced back in time.
 #[derive(Debug)]
 struct Removal {
-    /// Oldest first; those that were looked at are gone.
+    /// The deaths that have not been examined yet, oldest first.
     deaths: Vec<(Time, InodeId)>,
-    /// As far as is known.
+    /// The earliest known start of the removal.
     began: Time,
 }
 
 impl Removal {
-    /// Goes back to the next directory that went with the removal; none is left when a minute passed without a death.
+    /// Goes back to the next subdirectory that was deleted as part of the removal. Returns `None` once there
+    /// is a gap of more than a minute between deaths.
     fn next_directory(&mut self) -> Option<(Time, InodeId)> {
         while let Some((died_at, target)) = self.deaths.pop() {
             if self.began.since(died_at) > ONE_REMOVAL {
@@ -363,12 +372,12 @@ pub struct Deaths {
 }
 
 impl Deaths {
-    /// The directory in which the name is or was.
+    /// Returns the directory that contains or contained the name.
     pub fn directory(&self) -> InodeId {
         self.listing.directory()
     }
 
-    /// As [`Listing::with_markers`].
+    /// See [`Listing::with_markers`].
     #[doc(hidden)]
     #[must_use]
     pub fn with_markers(self) -> Deaths {
@@ -376,9 +385,9 @@ impl Deaths {
     }
 
     pub async fn next(&mut self) -> Result<Option<Death>> {
-        // Longer names that begin with it come after it.
+        // The listing is by prefix, but longer names sort after the exact name.
         let entry = match self.listing.next().await {
-            // The name of an area is in a directory that its users only pass through.
+            // The name of an area is in a directory that the area's users may only traverse.
             Err(error) if error.is_outside_grants() => None,
             entry => entry?.filter(|entry| entry.name == self.name),
         };
@@ -386,8 +395,8 @@ impl Deaths {
     }
 }
 
-/// Finds the last death of each name in a listing of the dead: what was there before the name was replaced or
-/// came back.
+/// Finds the last death of each name in a listing of the dead map, that is, the entry that was last deleted
+/// or replaced under that name.
 #[derive(Debug)]
 pub struct LastDeaths {
     directory: InodeId,
@@ -399,14 +408,15 @@ impl LastDeaths {
         LastDeaths { directory, last: None }
     }
 
-    /// Takes the next entry. If it has another name than the one before, returns the last death of that name.
+    /// Processes the next entry. If its name differs from the previous entry's, returns the last death of the
+    /// previous name.
     pub fn next(&mut self, entry: &Entry) -> Option<Death> {
         let before = self.last.take();
         self.last = Death::of(self.directory, entry);
         before.filter(|before| before.name != entry.name)
     }
 
-    /// The last death of the last name.
+    /// Returns the last death of the final name in the listing.
     pub fn end(&mut self) -> Option<Death> {
         self.last.take()
     }

@@ -1,4 +1,5 @@
-//! Whether an undelete gives an entry another path. Under the policy `versioning`, that takes versions away from their keys (ADR 0080).
+//! Determines whether an undelete gives an entry a different path. Under the policy `versioning`, this takes
+//! versions away from their keys (ADR 0080).
 
 use bytes::Bytes;
 use eggs_proto::InodeId;
@@ -11,7 +12,8 @@ use crate::types::{Death, Policies};
 use crate::upkeep::Upkeep;
 
 impl Client {
-    /// The policies under which an entry has died, if they include `versioning` and the entry had another path than `name` in `directory`.
+    /// Returns the policies under which an entry was deleted, if they include `versioning` and the entry's
+    /// path was different from `name` in `directory`.
     #[doc(hidden)]
     pub fn versioned_elsewhere<'a>(
         &'a self,
@@ -31,7 +33,8 @@ impl Client {
         })
     }
 
-    /// The directories above the entry may have been removed, and made again.
+    /// Returns whether the dead entry had the same path as `name` in `directory`. Its ancestors may have been
+    /// removed and recreated since.
     async fn had_path(&self, death: &Death, mut directory: InodeId, name: &[u8]) -> Result<bool> {
         let mut death = death.clone();
         let mut name = Bytes::copy_from_slice(name);

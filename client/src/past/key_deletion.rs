@@ -1,4 +1,5 @@
-//! Deletes keys under versioning: puts delete markers on top, and drops single versions. The core's [`Planner`] decides how.
+//! Deletion of S3 keys under versioning: adding delete markers, and dropping single versions. The core's
+//! [`Planner`] decides which operations to send.
 
 use bytes::Bytes;
 use eggs_client_core::versions::{Dropping, KeyVersion, Plan, Planner, Step, VersionId, deletion};
@@ -16,11 +17,13 @@ use crate::names::by_path::{done_at, is_changed, link_reply};
 use crate::types::{Death, MoreAttributes, NewAttributes, Replace};
 use crate::{Client, Directory};
 
-/// How often a drop is planned again because another client has changed the key. Each time, that client has made progress.
+/// Maximum number of times that a drop is planned while other clients keep changing the key. Each retry means
+/// that another client has made progress.
 const TRIES_MAX: usize = 64;
-/// Two unlinks and a marker.
+/// Maximum number of operations needed to delete one key: two unlinks and a marker.
 const OPS_PER_KEY_MAX: usize = 3;
-/// Rounds of pages in which hidden versions are looked for after a write. Those that are further down stay hidden.
+/// Maximum number of rounds of page reads when searching for hidden versions after a write. Older versions
+/// stay hidden.
 const HIDDEN_READS_MAX: usize = 16;
 
 /// A new delete marker.
@@ -36,12 +39,12 @@ pub struct Marked {
 pub enum Dropped {
     Missing,
     Done(Box<KeyVersion>),
-    /// A version in this removed directory would come back, and its path has no living directory. The caller undeletes it or makes a new
-    /// one, and tries again.
+    /// The drop would restore a version in this removed directory, whose path has no living directory. The
+    /// caller must undelete the directory or create a new one, and retry.
     NeedsDirectory(InodeId),
 }
 
-/// What the operations of one deletion have done.
+/// The outcome of the operations that delete one key.
 struct Deletion {
     marker: Result<VersionId>,
     has_unlinked: bool,
@@ -58,7 +61,8 @@ fn is_expected(version: &KeyVersion, expected: Option<InodeId>) -> bool {
 }
 
 impl Directory {
-    /// Deletes the keys with these first names, each in one write with its marker. The results are in the order of the names.
+    /// Deletes the keys that have `names` as their first names. Each key is deleted in one write together
+    /// with its delete marker. The results are in the order of `names`.
     #[doc(hidden)]
     pub fn delete_with_markers<'a>(
         &'a self,
@@ -90,7 +94,7 @@ impl Directory {
     /// Deletes a key only if `found` is still its living version.
     ///
     /// # Errors
-    /// `Changed`: the key has another file.
+    /// `Changed` if the key now has another file.
     #[doc(hidden)]
     pub fn delete_version_with_marker<'a>(
         &'a self,
@@ -113,7 +117,8 @@ impl Directory {
         })
     }
 
-    /// Puts the marker under the second name of a key, if something other than a file has the first.
+    /// Puts the delete marker under the key's second name if the first name is taken by something other than
+    /// a file.
     async fn mark_beside(&self, name: &Bytes, first: Deletion, owner: NewAttributes) -> Result<Marked> {
         let is_taken = first.marker.as_ref().is_err_and(ClientError::is_exists);
         let Some(second) = other_of_key(name).filter(|_| is_taken) else { return first.finish() };
@@ -124,7 +129,8 @@ impl Directory {
         again.finish()
     }
 
-    /// `answers` are those of the unlinks, and then that of the marker. A file that was not unlinked makes the marker fail.
+    /// Interprets `answers`, which holds the results of the unlinks followed by the result of adding the
+    /// marker. The marker fails if a file was not unlinked.
     fn deletion_of(&self, name: &Bytes, mut answers: Vec<pb::WriteResult>) -> Deletion {
         let what = self.what(name);
         let id = |(reply, _): (pb::LinkReply, Time)| {
@@ -136,13 +142,16 @@ impl Directory {
 }
 
 impl<'a> Internal<'a> {
-    /// Ends one version of the key with the first name `name`. If it was the latest, the file below it comes back. History stays as it is.
+    /// Deletes one version of the key whose first name is `name`. If it was the latest version, the previous
+    /// file becomes current again. History is not changed.
     ///
-    /// The id `null` passes from one file to the next. With `expected`, a version whose entry has another target counts as missing.
+    /// The id `null` passes from one file to the next. If `expected` is set, a version whose entry has a
+    /// different target counts as missing.
     ///
     /// # Errors
-    /// `PermissionDenied`: the version is locked. `Exists`: it is an implied marker, and its file cannot come back. `NotFound` and
-    /// `Changed`: other clients have removed the directory, or keep changing the key.
+    /// - `PermissionDenied` if the version is locked.
+    /// - `Exists` if the version is an implied marker whose file cannot be restored.
+    /// - `NotFound` or `Changed` if other clients have removed the directory, or keep changing the key.
     pub fn drop_version(
         self,
         place: &'a KeyPlace,
@@ -170,7 +179,7 @@ impl<'a> Internal<'a> {
                     Plan::Drop(_) => return Ok(Dropped::Missing),
                 };
                 let copied = left.as_ref().filter(|_| plan.undelete.is_some());
-                // A purge may have taken its file at another path.
+                // The file of the version to restore may have been purged through another path.
                 if let Some(gone) = copied
                     && if_found(self.0.open_version(gone).await)?.is_none()
                 {
@@ -193,7 +202,8 @@ impl<'a> Internal<'a> {
         })
     }
 
-    /// Another client may have dropped a version while its stand-in was being written. That then shows by itself.
+    /// Drops the stand-in copy of `original` if it shows up as a version of its own. This happens when
+    /// another client dropped the original while the copy was being written.
     async fn drop_stray_copy(self, place: &KeyPlace, name: &Bytes, original: &KeyVersion) -> Result<()> {
         let latest = self.find_version(place, name, None).await?;
         match latest
@@ -204,7 +214,7 @@ impl<'a> Internal<'a> {
         }
     }
 
-    /// Drops the `null` versions of a key that a newer one hides, so that their space returns.
+    /// Drops the `null` versions of a key that a newer `null` version hides, to reclaim their space.
     pub fn drop_hidden_versions(self, place: &'a KeyPlace, name: &'a Bytes) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let mut versions = self.key_versions(place, name, None);
@@ -220,7 +230,7 @@ impl<'a> Internal<'a> {
             let what = String::from_utf8_lossy(name).into_owned();
             for op in planner.drop_hidden(&versions.reader) {
                 let sent = self.0.send_drop(&op, &what).await;
-                // The client that has changed the key drops it.
+                // If another client has changed the key, that client drops the version.
                 if !is_changed(&sent) {
                     sent?;
                 }
@@ -231,7 +241,8 @@ impl<'a> Internal<'a> {
 }
 
 impl KeyPlace {
-    /// A version that another client brings back meanwhile may be missed, so a miss can take a second look.
+    /// Plans the drop of a version. A version that another client restores concurrently may be missed, so a
+    /// miss can trigger a second search.
     async fn plan_drop(&self, name: &Bytes, id: VersionId) -> Result<(Plan, Option<KeyVersion>)> {
         let mut versions = self.versions_up_to(name, id);
         match versions.plan(id).await? {
@@ -244,7 +255,7 @@ impl KeyPlace {
 }
 
 impl Client {
-    /// Without versioning, nothing comes back.
+    /// Drops the only version of a key without versioning, where there is no older version to restore.
     async fn drop_only_version(
         &self,
         place: &KeyPlace,
@@ -261,7 +272,7 @@ impl Client {
         Ok(Dropped::Done(Box::new(version)))
     }
 
-    /// Gives the key a copy of a version whose file cannot come back.
+    /// Writes a stand-in copy, at the key, of a version whose file cannot be restored.
     async fn stand_in(&self, version: &KeyVersion, directory: InodeId, name: &Bytes) -> Result<()> {
         let directory = self.directory_inode(directory).await?;
         let source = self.open_version(version).await?;
@@ -280,7 +291,7 @@ impl Client {
         writer.finish().await.map(drop)
     }
 
-    /// `left` is the newest version that stays.
+    /// Executes a drop plan. `left` is the newest version that remains.
     async fn carry_out(&self, plan: &Dropping, left: Option<&KeyVersion>, what: &str) -> Result<()> {
         let mut is_dropped = false;
         let sent = async {
@@ -303,13 +314,14 @@ impl Client {
             self.undelete(&death, InodeId(op.new_directory), &op.new_name).await.map(drop)
         };
         match sent.await {
-            // Only the second step was refused, so the newest version stays under an implied marker.
+            // Only the second step was rejected, so the newest version stays under an implied marker.
             Err(error) if is_dropped && error.refusal().is_some() => Ok(()),
             sent => sent,
         }
     }
 
-    /// Deleting a file works however full its tree is. If a quota has no room for the version below, that stays under an implied marker.
+    /// Sends a drop so that deleting a file succeeds even if its tree is over quota. If restoring the
+    /// previous version would exceed a quota, that version stays under an implied marker.
     async fn drop_within_quota(&self, op: &pb::DropVersion, what: &str) -> Result<()> {
         let unlinks = op.unlinked().is_some();
         match self.send_drop(op, what).await {

@@ -1,6 +1,8 @@
-//! Finds the directories of a path that may have versions of keys: the living one, and those that were removed, moved away or replaced.
+//! Finds the directories of a path that may contain versions of keys: the living directory, and any that were
+//! removed, moved away or replaced.
 //!
-//! A bucket, or another directory whose versioning is its own, takes its versions along when it is moved. Only `publish` leaves them.
+//! A bucket, or any other directory with its own versioning policy, takes its versions along when it is
+//! moved. Only `publish` leaves them behind.
 
 use bytes::Bytes;
 use eggs_client_core::versions::{Place, REMOVED_MAX, Stay, Versioned, began_at};
@@ -15,21 +17,22 @@ use crate::types::{Death, ListOptions};
 use crate::upkeep::Upkeep;
 use crate::{Client, Directory, Reached};
 
-/// Pages of the deaths of a name that are searched for directories. A file may have died a million times under that name.
+/// Maximum number of pages of a name's dead entries that are searched for directories. A file may have been
+/// deleted a million times under the same name.
 const PAGES_MAX: usize = 64;
 
-/// The directories of one path below a bucket.
+/// The current and former directories of one path below a bucket.
 #[derive(Debug, Clone)]
 pub struct KeyPlace {
-    /// Without a living directory, it has the versioning of the nearest one above.
+    /// The directories of the path. If none is living, the versioning comes from the nearest living ancestor.
     pub place: Place,
     pub living: Option<Directory>,
     pub(super) client: Client,
-    /// Empty without versioning.
+    /// The periods during which each directory was at the path. Empty without versioning.
     pub(super) stays: Vec<Stay>,
-    /// The former directories of each name of the path.
+    /// The former directories for each component of the path.
     deaths: Vec<Vec<Death>>,
-    /// The names under which directories were moved to the path, or to one above it.
+    /// The names under which directories were moved to the path or to one of its ancestors.
     arrivals: Vec<Arrival>,
 }
 
@@ -41,7 +44,8 @@ struct Arrival {
 }
 
 impl Directory {
-    /// The directories that `names` lead to from here, or have led to. It takes one round of requests for each name.
+    /// Finds the directories that `names` resolve to from this directory, now or in the past. Takes one round
+    /// of requests for each name.
     #[doc(hidden)]
     pub fn key_place<'a>(&'a self, names: &'a [Bytes]) -> BoxFuture<'a, Result<KeyPlace>> {
         Box::pin(async move {
@@ -53,7 +57,8 @@ impl Directory {
         })
     }
 
-    /// The directories of this name that were removed under versioning and are still dead, the last first.
+    /// Returns the directories named `name` that were removed under versioning and have not been undeleted,
+    /// most recent first.
     #[doc(hidden)]
     pub fn removed_directories<'a>(&'a self, name: &'a Bytes) -> BoxFuture<'a, Result<Vec<Death>>> {
         Box::pin(async move {
@@ -65,7 +70,7 @@ impl Directory {
 }
 
 impl<'a> Internal<'a> {
-    /// The place of a path below `root`, whose first name is that of a bucket.
+    /// Finds the directories of a path below `root`. The first component of the path is a bucket name.
     pub fn key_place(self, root: &'a Directory, names: &'a [Bytes]) -> BoxFuture<'a, Result<KeyPlace>> {
         Box::pin(async move {
             let mut found = KeyPlace::of_directory(root);
@@ -85,7 +90,7 @@ impl<'a> Internal<'a> {
 }
 
 impl KeyPlace {
-    /// For directories that were never moved.
+    /// Creates a `KeyPlace` for directories that were never moved.
     pub(crate) fn of(client: &Client, place: &Place) -> KeyPlace {
         KeyPlace {
             place: place.clone(),
@@ -103,7 +108,7 @@ impl KeyPlace {
         KeyPlace { living: Some(directory.clone()), ..KeyPlace::of(&directory.client, &place) }
     }
 
-    /// The place of the path that is longer by `name`.
+    /// Returns the place of the child path `name`.
     pub fn below<'a>(&'a self, name: &'a Bytes) -> BoxFuture<'a, Result<KeyPlace>> {
         Box::pin(async move {
             let (reached, former) = try_join(self.living_below(name), self.former_below(name)).await?;
@@ -124,7 +129,7 @@ impl KeyPlace {
             }
             let mut deaths = Vec::new();
             for Former { parent, entry, stay } in former {
-                // A directory that is removed or undeleted just now may be in both answers.
+                // A directory that is being removed or undeleted concurrently may appear in both replies.
                 let is_known = |known: &Stay| {
                     known.directory == stay.directory && !known.time.within(stay.time).is_empty()
                 };
@@ -140,7 +145,8 @@ impl KeyPlace {
         })
     }
 
-    /// Lets stays claim the time before they came, if they came from where no key showed their files.
+    /// Extends the claims of stays to the time before their directories arrived, if they came from an
+    /// unversioned location, where no key showed their files.
     pub(super) async fn claim_unversioned_times(&mut self) -> Result<()> {
         let upkeep = Upkeep::new(&self.client);
         for Arrival { at, parent, name } in &self.arrivals {
@@ -166,7 +172,8 @@ impl KeyPlace {
         Ok(())
     }
 
-    /// The directories to undelete so that `directory` lives again, the top first. Each has the index of its name in the path.
+    /// Returns the directories to undelete so that `directory` is alive again, topmost first. Each comes with
+    /// the index of its name in the path.
     pub fn way_to(&self, mut directory: InodeId) -> Vec<(usize, Death)> {
         let mut way = Vec::new();
         for (depth, deaths) in self.deaths.iter().enumerate().rev() {
@@ -186,7 +193,8 @@ impl KeyPlace {
         Ok(reached.filter(|reached| reached.depth == 1))
     }
 
-    /// The stay of the living directory below this place, and those of its predecessors if it is the top of its versioning.
+    /// Returns the stay of the living subdirectory `name`. If versioning is set on that directory itself, the
+    /// stays of its predecessors are included.
     async fn stays_of_living(&self, parent: InodeId, name: &Bytes, reached: &Reached) -> Result<Vec<Stay>> {
         let Some(versioned) = reached.directory.versioned() else { return Ok(Vec::new()) };
         let own = reached.metadata.as_ref().and_then(|found| found.policies.as_ref()).and_then(Versioned::of);
@@ -201,7 +209,8 @@ impl KeyPlace {
         }
         let mut stays = vec![Stay::always(reached.inode)];
         let pb::KeyState { arrived_at, was_exchanged, .. } = reached.key_state;
-        // The note only tells `publish` from another exchange. The entries say what was replaced, and no writer can forge those.
+        // The predecessor note only distinguishes `publish` from other exchanges. The replaced directories
+        // are taken from the entries, which no writer can forge.
         let was_published = reached.metadata.as_ref().and_then(crate::Metadata::predecessor).is_some();
         if arrived_at < began_at(&versioned).0 || !was_published {
             return Ok(stays);
@@ -211,7 +220,8 @@ impl KeyPlace {
             let mut stay = Stay::always(InodeId(entry.target));
             let pb::KeyState { arrived_at, was_exchanged, .. } = entry.at_key();
             stay.time = Interval { since: if was_exchanged { arrived_at } else { 0 }, until: entry.died_at };
-            // No key shows a replaced tree while it is removed, unless it is published again.
+            // A replaced tree is not visible under any key while it is being removed, unless it is published
+            // again.
             if stays.iter().any(|later| later.directory == stay.directory) {
                 stay.claim.until = entry.died_at;
             }
@@ -226,7 +236,7 @@ impl KeyPlace {
         Ok(stays)
     }
 
-    /// The directories that had the name in one of this place, the last first.
+    /// Returns the directories that formerly had `name` in any directory of this place, most recent first.
     async fn former_below(&self, name: &Bytes) -> Result<Vec<Former>> {
         let began = self.place.versioned.as_ref().map_or(Time::MAX, began_at);
         let search = |above: Stay| async move {
@@ -248,7 +258,7 @@ impl KeyPlace {
     }
 }
 
-/// A directory that had a path.
+/// A directory that used to be at a path.
 struct Former {
     parent: InodeId,
     entry: pb::Entry,
@@ -266,8 +276,8 @@ fn death(directory: InodeId, entry: &pb::Entry) -> Death {
     }
 }
 
-/// The dead entries of the directory that a living one has replaced by an exchange, of the one that this has replaced, and so on. Each may
-/// have been renamed in between.
+/// Returns the dead entries of a living directory's predecessors: the directory that it replaced by an
+/// exchange, the directory that this predecessor replaced, and so on. Each may have been renamed in between.
 async fn predecessors(client: &Client, parent: InodeId, name: &Bytes, since: Time) -> Result<Vec<pb::Entry>> {
     let mut entries = directories_named(client, parent, name, since).await?;
     let mut next = entries.first().filter(|entry| entry.died_at == 0).cloned();
@@ -288,7 +298,7 @@ async fn predecessors(client: &Client, parent: InodeId, name: &Bytes, since: Tim
     Ok(found)
 }
 
-/// As [`dead_directories`], after the living one.
+/// Like [`dead_directories`], but preceded by the living entry.
 async fn directories_named(
     client: &Client,
     directory: InodeId,
@@ -300,7 +310,7 @@ async fn directories_named(
     Ok(entries)
 }
 
-/// The entries of a name that led to directories and have died since an instant, the last first.
+/// Returns the entries of a name that pointed to directories and have died since `since`, most recent first.
 async fn dead_directories(
     client: &Client,
     directory: InodeId,
@@ -322,7 +332,7 @@ async fn directories_in(
     let mut entries = Vec::new();
     for _ in 0..PAGES_MAX {
         let page = match listing.next_entries().await {
-            // It was collected, or the caller only passes through it.
+            // The directory was collected, or the caller may only traverse it.
             Err(error) if error.is_not_found() || error.is_outside_grants() => break,
             page => page?,
         };

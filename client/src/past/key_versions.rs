@@ -1,4 +1,4 @@
-//! Lists, finds and opens the versions of a key, as S3 has them. The core's [`Reader`] says what to read.
+//! Lists, finds and opens the S3 versions of a key. The core's [`Reader`] decides what to read.
 
 use bytes::Bytes;
 use eggs_client_core::versions::{Bookmark, KeyVersion, Plan, Planner, Reader, Step, VersionId, began_at};
@@ -14,18 +14,21 @@ use crate::names::path::Path;
 use crate::types::Metadata;
 use crate::upkeep::Upkeep;
 
-/// How many deaths after the creation of a file are searched for its own. Only uploads that overlap with it come before it.
+/// Number of deaths after a file's creation that are searched for the file's own death. Only uploads that
+/// overlapped with the file's upload can precede it.
 const FIRST_DEATHS: u32 = 256;
 
-/// Rounds of requests for one part of a list. A key may have a million entries that are not versions.
+/// Maximum number of request rounds for one part of a version list. A key may have a million entries that are
+/// not versions.
 const READS_MAX: usize = 16;
 
 /// A part of the list of a key's versions.
 #[derive(Debug)]
 pub struct SomeVersions {
-    /// With each is where the list goes on after it.
+    /// The versions, each with the bookmark at which the list continues after it.
     pub versions: Vec<(KeyVersion, Bookmark)>,
-    /// Where it goes on after all that was read. `None`: the key has no more.
+    /// The bookmark at which the list continues after everything that was read, or `None` if the key has no
+    /// more versions.
     pub rest: Option<Bookmark>,
 }
 
@@ -37,7 +40,8 @@ pub struct KeyVersions {
 }
 
 impl<'a> Internal<'a> {
-    /// `name` is the first name of the key. It begins below the version `after`, also if that was dropped since.
+    /// Lists the versions of the key whose first name is `name`. The list starts below the version `after`,
+    /// even if that version has since been dropped.
     pub fn key_versions(self, place: &KeyPlace, name: &Bytes, after: Option<VersionId>) -> KeyVersions {
         KeyVersions {
             client: self.0.clone(),
@@ -45,7 +49,7 @@ impl<'a> Internal<'a> {
         }
     }
 
-    /// The versions of the file at a path, whose directory may be removed.
+    /// Lists the versions of the file at a path, even if its directory was removed.
     pub fn versions_at(self, path: &'a [u8]) -> BoxFuture<'a, Result<KeyVersions>> {
         Box::pin(async move {
             let (place, name) = self.0.key_of(path).await?;
@@ -53,7 +57,8 @@ impl<'a> Internal<'a> {
         })
     }
 
-    /// At most `limit` versions after a bookmark, in few requests. There may be more although it returns fewer.
+    /// Returns at most `limit` versions after a bookmark, using a bounded number of requests. More versions
+    /// may follow even if fewer than `limit` are returned.
     pub fn some_versions(
         self,
         place: &'a KeyPlace,
@@ -83,7 +88,7 @@ impl<'a> Internal<'a> {
         })
     }
 
-    /// The version with this id. Without an id it is the latest, which may be a delete marker.
+    /// Finds the version `id`. Without an id, returns the latest version, which may be a delete marker.
     pub fn find_version(
         self,
         place: &'a KeyPlace,
@@ -108,12 +113,12 @@ impl KeyPlace {
         Reader::new(self.place.clone(), name.clone(), self.client.now()).with_stays(self.stays.clone())
     }
 
-    /// It may leave out versions between the newest and `id`.
+    /// Lists versions in search of `id`. Versions between the newest one and `id` may be skipped.
     pub(super) fn versions_up_to(&self, name: &Bytes, id: VersionId) -> KeyVersions {
         KeyVersions { client: self.client.clone(), reader: self.reader(name).seeking(id) }
     }
 
-    /// The same place, if another client has brought one of its removed directories back.
+    /// Returns a copy of this place, updated if another client has restored one of its removed directories.
     pub(super) async fn with_revived(&self) -> Result<KeyPlace> {
         let mut revived = self.clone();
         let place = &mut revived.place;
@@ -133,7 +138,7 @@ impl KeyPlace {
 }
 
 impl Client {
-    /// The attributes of a version's file. Only files of other shards cost a request.
+    /// Returns the attributes of a version's file. A request is needed only for files on other shards.
     #[doc(hidden)]
     pub fn version_metadata<'a>(&'a self, version: &'a KeyVersion) -> BoxFuture<'a, Result<Metadata>> {
         Box::pin(async move {
@@ -154,7 +159,7 @@ impl Client {
         })
     }
 
-    /// The place and the name of a path.
+    /// Splits a path into the place of its parent directory and its last component.
     pub(super) async fn key_of(&self, path: &[u8]) -> Result<(KeyPlace, Bytes)> {
         let is_root = || ClientError::of(ShardError::IsDirectory, "/");
         let (mut above, name) = Path::parse(path)?.split().ok_or_else(is_root)?;
@@ -167,7 +172,7 @@ impl Client {
         Ok((Internal(self).key_place(&root, &above.names).await?, name))
     }
 
-    /// One page, with the attributes of hard links, which name their anchors.
+    /// Reads one page, and fills in the attributes of hard links, which identify their anchors.
     async fn page_of_key(&self, op: pb::List) -> Result<pb::ListReply> {
         let mut page = self.settled_page(op).await?;
         for entry in &mut page.entries {
@@ -178,7 +183,8 @@ impl Client {
         Ok(page)
     }
 
-    /// One page. It is empty if the directory is gone. A move is answered while its old name is still locked, so this waits for those.
+    /// Reads one page, which is empty if the directory no longer exists. A move is acknowledged while its old
+    /// name is still locked, so this waits for the move if the page has a locked name.
     async fn settled_page(&self, op: pb::List) -> Result<pb::ListReply> {
         let directory = InodeId(op.directory);
         let page = if_found(self.shared.ask_about(directory, op.clone()).await)?.unwrap_or_default();
@@ -189,7 +195,7 @@ impl Client {
 }
 
 impl KeyVersions {
-    /// The next older version; `None` after the oldest.
+    /// Returns the next older version, or `None` after the oldest.
     pub fn next<'a>(&'a mut self) -> BoxFuture<'a, Result<Option<KeyVersion>>> {
         Box::pin(async move {
             loop {
@@ -211,7 +217,7 @@ impl KeyVersions {
         Ok(None)
     }
 
-    /// Also returns the newest version that stays.
+    /// Plans the drop of version `id`, and also returns the newest version that remains.
     pub(super) async fn plan(&mut self, id: VersionId) -> Result<(Plan, Option<KeyVersion>)> {
         let mut planner = Planner::new(id);
         while planner.take(self.step().await?).is_continue() {}
@@ -219,7 +225,7 @@ impl KeyVersions {
         Ok((planner.finish(&self.reader), left))
     }
 
-    /// Takes one step of the reader. A [`Step::Read`] has been answered when it is returned.
+    /// Advances the reader by one step. A returned [`Step::Read`] has already been served.
     pub(super) async fn step(&mut self) -> Result<Step> {
         let step = self.reader.step();
         let Step::Read(lists) = &step else { return Ok(step) };
@@ -232,14 +238,15 @@ impl KeyVersions {
         Ok(step)
     }
 
-    /// A version is usually among the first deaths of its key after its file was made. So it is found at once among a million others.
+    /// Skips ahead to the version of `file`. A version is usually among the first deaths of its key after its
+    /// file was created, so it can be found directly even among a million others.
     async fn skip_to(&mut self, file: InodeId) -> Result<()> {
         let began = self.reader.place().versioned.as_ref().map_or(Time::MAX, began_at);
         if (began..=self.client.now()).contains(&Time(file.0)) {
-            // The id is an instant.
+            // The id is a timestamp, not an inode.
             return Ok(());
         }
-        // The id comes from outside, and may be any number.
+        // The id is external input, and may be any number.
         if !file.is_file() {
             self.reader.skip_all();
             return Ok(());

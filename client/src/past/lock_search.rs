@@ -1,4 +1,4 @@
-//! Searches a tree and its history for object locks. No index has them (ADR 0081).
+//! Searches a tree and its history for object locks, which are not indexed (ADR 0081).
 
 use std::ops::ControlFlow;
 use std::time::Duration;
@@ -12,13 +12,15 @@ use crate::internal::Internal;
 use crate::types::ListOptions;
 use crate::upkeep::Upkeep;
 
-/// The registry searches this many pages before it lets a bucket be removed.
+/// Maximum number of pages that the registry searches before it allows a bucket to be removed.
 const PAGES_MAX: usize = 512;
-/// Shards lock files for 5 seconds by what the registry has allowed before.
+/// Time to wait for earlier authorizations to expire. Shards keep locking files for 5 seconds based on what
+/// the registry has allowed.
 const ALLOWED_FOR: Duration = Duration::from_secs(6);
 
 impl Client {
-    /// A tree that is too large to search counts as locked while any file of the cluster is.
+    /// Returns whether the tree may contain a locked version. A tree that is too large to search counts as
+    /// locked while any file in the cluster is locked.
     pub(crate) async fn may_have_locked_version(&self, top: InodeId) -> Result<bool> {
         let mut pages = 0;
         let mut is_locked = false;
@@ -41,7 +43,8 @@ impl Client {
         Ok(last)
     }
 
-    /// The dead map comes second, so an entry that dies meanwhile is still found.
+    /// Visits all living and dead entries below `top`. The dead map is read second, so an entry that is
+    /// deleted in between is still found.
     async fn all_entries(
         &self,
         top: InodeId,
@@ -68,8 +71,8 @@ impl Client {
 }
 
 impl<'a> Internal<'a> {
-    /// After locks were broken: lowers the date until which some commands need the cluster secret. This lists the whole cluster, and needs
-    /// that secret.
+    /// Lowers the date until which some commands need the cluster secret, after object locks were broken.
+    /// This lists the whole cluster, and itself needs the cluster secret.
     pub fn lower_last_lock(self) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let client = self.0;

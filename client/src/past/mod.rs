@@ -1,4 +1,4 @@
-//! The past: deleted names, versions, snapshots, and how long these are kept.
+//! History: deleted names, versions, snapshots, and their retention.
 
 pub(crate) mod deleted;
 mod elsewhere;

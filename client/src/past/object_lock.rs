@@ -11,21 +11,21 @@ use crate::Client;
 use crate::error::{ClientError, Refusal, Result, if_found};
 use crate::internal::Internal;
 
-/// How often a lock follows a file that other clients replace, delete or bring back meanwhile.
+/// Maximum number of attempts to lock a file that other clients concurrently replace, delete or restore.
 const TRIES_MAX: usize = 16;
-/// A file that has just lost its name is searched among this many of the name's last deaths.
+/// Number of a name's most recent deaths that are searched for a file that has just lost that name.
 const DEATHS_MAX: u32 = 1024;
 
-/// What keeps a version of a file from being moved, purged or collected.
+/// The lock that prevents a version of a file from being moved, purged or collected.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ObjectLock {
-    /// `None`: it has no lock, or that has ended.
+    /// When the lock expires. `None` if the version has no lock, or the lock has expired.
     pub until: Option<Time>,
     pub has_legal_hold: bool,
 }
 
-/// A change for [`Client::change_object_lock`]. What it does not name stays as it is.
+/// A change for [`Client::change_object_lock`]. Anything that is not set stays unchanged.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[must_use]
 pub struct LockChange {
@@ -34,12 +34,12 @@ pub struct LockChange {
 }
 
 impl LockChange {
-    /// Locks the version until then. No login can shorten that.
+    /// Locks the version until the given time. No login can shorten the lock.
     pub fn until(self, until: Time) -> LockChange {
         LockChange { until, ..self }
     }
 
-    /// A legal hold locks the version until any writer ends it.
+    /// Sets or clears a legal hold, which locks the version until any writer clears it.
     pub fn legal_hold(self, is_on: bool) -> LockChange {
         LockChange { legal_hold: Some(is_on), ..self }
     }
@@ -47,7 +47,8 @@ impl LockChange {
 
 /// # Object locks
 impl Client {
-    /// The lock of a file. With a `version`, which is an id as S3 has it, that of a replaced or deleted file.
+    /// Returns the object lock of a file. Pass an S3 version id as `version` to get the lock of a replaced or
+    /// deleted file.
     pub fn object_lock<'a>(
         &'a self,
         path: &'a [u8],
@@ -60,12 +61,13 @@ impl Client {
         })
     }
 
-    /// Locks a file, or one `version` of it. It can still be replaced or deleted, and then stays as an old version. It cannot be moved,
-    /// linked or purged.
+    /// Locks a file, or one `version` of it. A locked file can still be replaced or deleted, and then remains
+    /// as an old version. It cannot be moved, linked or purged.
     ///
     /// # Errors
-    /// `Invalid`: its directory does not have the policy `object-lock`, or it has hard links. [`ClientError::is_object_locked`]: it is
-    /// locked for longer.
+    /// - `Invalid` if the file's directory does not have the policy `object-lock`, or the file has hard
+    ///   links.
+    /// - [`ClientError::is_object_locked`] if the file is already locked for longer.
     pub fn change_object_lock<'a>(
         &'a self,
         path: &'a [u8],
@@ -79,7 +81,8 @@ impl Client {
         })
     }
 
-    /// Changes the lock of the file that `entry` has owned a moment ago.
+    /// Changes the lock of the file that `entry` owned when it was read, following the file if the entry has
+    /// changed since.
     #[doc(hidden)]
     pub fn lock_version(
         &self,
@@ -99,14 +102,15 @@ impl Client {
                     Err(error) if error.refusal() == Some(Refusal::Changed) => {}
                     locked => return locked,
                 }
-                // A file that moves between the lists is missed, and found with the next try.
+                // A file that is moving between the living and dead maps may be missed. The next attempt
+                // finds it.
                 entry = self.present_entry(directory, &entry).await?.unwrap_or(entry);
             }
             Err(ClientError::of(ShardError::Changed, String::from_utf8_lossy(&entry.name)))
         })
     }
 
-    /// The entry of the same key that owns the file now.
+    /// Finds the entry of the same key that currently owns the file.
     async fn present_entry(
         &self,
         directory: InodeId,
@@ -148,7 +152,7 @@ impl Client {
         let what = String::from_utf8_lossy(path);
         let invalid = |text: &str| ClientError::Invalid(format!("'{text}' is not a valid version id"));
         let id = version.map(|text| VersionId::parse(text).ok_or_else(|| invalid(text))).transpose()?;
-        // The directory of an old version may be removed.
+        // The directory of an old version may have been removed.
         let real = if_found(self.real_path(path).await)?.unwrap_or_else(|| path.to_vec());
         let (place, name) = self.key_of(&real).await?;
         match Internal(self).find_version(&place, &name, id).await?.filter(|found| !found.is_marker()) {

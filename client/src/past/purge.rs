@@ -15,20 +15,21 @@ use crate::error::{ClientError, Refusal, Result};
 use crate::types::Death;
 use crate::upkeep::{Keepers, PurgeCheck, Upkeep};
 
-/// For each entry of a purge, why it was spared, if it was.
+/// The result for each entry of a purge, with the reason if the entry was spared.
 type Outcomes = Vec<Result<Option<pb::Spared>>>;
 
-/// What a purge does about object locks and legal holds.
+/// How a purge treats object locks and legal holds.
 #[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OnLock {
     Spare,
-    /// Servers refuse this without the cluster secret.
+    /// Purges despite locks. Servers reject this without the cluster secret.
     Break,
 }
 
 impl OnLock {
-    /// A lock is reported only if nothing else needs the entry ([`Need::ALL`]).
+    /// Clears the outcomes that report a lock, if locks are to be broken. A lock is reported only if nothing
+    /// else needs the entry ([`Need::ALL`]).
     fn apply_to(self, outcomes: &mut Outcomes) {
         for spared in outcomes.iter_mut().flatten() {
             spared.take_if(|spared| self == OnLock::Break && spared.need == Need::ObjectLock.name());
@@ -37,7 +38,7 @@ impl OnLock {
 }
 
 impl Death {
-    /// Whether the directory's shard can purge it without the coordinator.
+    /// Returns whether the directory's shard can purge this entry without the coordinator.
     fn is_local(&self) -> bool {
         !self.owned || (!self.target.is_directory() && self.target.shard() == self.directory.shard())
     }
@@ -51,7 +52,7 @@ impl Death {
         }
     }
 
-    /// `removal` has the instants that must stay readable.
+    /// Builds the purge operation. `removal` lists the instants that must stay readable.
     fn purge(&self, removal: Option<pb::Removal>) -> write_op::Op {
         let pb::DeadEntry { directory, name, died_at, target } = self.to_wire();
         write_op::Op::Purge(pb::Purge { directory, name, died_at, target, owned: self.owned, removal })
@@ -60,22 +61,26 @@ impl Death {
 
 /// # Deleted names
 impl Client {
-    /// Removes a dead entry for good. If it owns what died, that is removed too: a file, whose blocks may be
-    /// erased then, or a directory, but only if it has no dead entries left. The past does not show the name
-    /// any more. It first waits until a file has been deleted for 2 s, since a program may have just opened it.
+    /// Permanently removes a dead entry, so that history no longer shows the name. If the entry owns its
+    /// inode, the inode is removed too: a file's blocks may then be erased, and a directory is removed only
+    /// if it has no dead entries left. The call first waits until a file has been deleted for 2 s, because a
+    /// program may have just opened it.
     ///
     /// # Errors
-    /// `NotFound`: it is gone already. `NotEmpty`: dead entries are left in the directory. `NotOwned`: the
-    /// directory lives again. `Other`: it is still needed, and the reason says by what: a snapshot, an object lock, another client that has it open,
-    /// another hard link, or the retention of a former name outside the grants of this user.
+    /// - `NotFound` if the entry no longer exists.
+    /// - `NotEmpty` if dead entries are left in the directory.
+    /// - `NotOwned` if the directory is alive again.
+    /// - `Other` if the entry is still needed. The reason says by what: a snapshot, an object lock, another
+    ///   client that has the file open, another hard link, or the retention of a former name outside this
+    ///   user's grants.
     pub fn purge<'a>(&'a self, death: &'a Death) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             self.purge_many(death.directory, std::slice::from_ref(death)).await.into_iter().collect()
         })
     }
 
-    /// Purges many deaths of one directory, many in one request if its shard can do it alone. The results are
-    /// in the order of the deaths.
+    /// Purges several dead entries of one directory, in batched requests if its shard can do so without the
+    /// coordinator. The results are in the order of `deaths`.
     pub fn purge_many<'a>(
         &'a self,
         directory: InodeId,
@@ -86,17 +91,20 @@ impl Client {
         })
     }
 
-    /// Removes nothing, and returns the refusals of [`Client::purge_many`] for entries that are still needed.
+    /// Returns the errors that [`Client::purge_many`] would return for entries that are still needed, without
+    /// removing anything.
     pub fn check_purge<'a>(&'a self, deaths: &'a [Death]) -> BoxFuture<'a, Vec<Result<()>>> {
         Box::pin(async move {
             refusals(self.check_purge_within(deaths, 1, None, Instant::now(), OnLock::Spare).await)
         })
     }
 
-    /// As [`Client::purge_many`], as a part of a purge that `began` then, and covers this many `links` of the file whose versions these are.
+    /// Like [`Client::purge_many`], but as part of a larger purge that started at `began`. `links` is the
+    /// number of hard links that the purge covers of the file to which these versions belong.
     ///
-    /// What `publish` has replaced is spared unless that was in `top` or below it. [`InodeId::NULL`] covers no directory. With `None`, the
-    /// user has named these entries, so they go wherever they were replaced.
+    /// Entries that `publish` has replaced are spared unless they were in or below `top`. [`InodeId::NULL`]
+    /// covers no directory. A `top` of `None` means that the user has named these entries explicitly, so they
+    /// are purged wherever they were replaced.
     #[doc(hidden)]
     pub fn purge_within<'a>(
         &'a self,
@@ -115,7 +123,7 @@ impl Client {
             let until = deaths.iter().map(|death| death.died_at).max().unwrap_or_default();
             let (mut outcomes, mut removal) = self.check_needs(deaths, links, top, began, until).await;
             on_lock.apply_to(&mut outcomes);
-            // Earlier levels have no locks, and their replicas would store different commands.
+            // Earlier feature levels have no locks, and their replicas would store different commands.
             if on_lock == OnLock::Break && self.shared.map().has_level_needs {
                 removal.get_or_insert_default().breaks_locks = true;
             }
@@ -137,7 +145,7 @@ impl Client {
         })
     }
 
-    /// The dry run of [`Client::purge_within`]. A death at [`Time::ZERO`] stands for a living entry.
+    /// Performs a dry run of [`Client::purge_within`]. A death at [`Time::ZERO`] represents a living entry.
     #[doc(hidden)]
     pub fn check_purge_within<'a>(
         &'a self,
@@ -155,8 +163,9 @@ impl Client {
         })
     }
 
-    /// Waits until programs have reported the files that they opened just before these were deleted (GC-12). Small files count, too,
-    /// because an open that a hold has answered brings no contents.
+    /// Waits until programs have reported any files that they opened just before the files were deleted
+    /// (GC-12). This includes small files, because an open that is answered under a hold (delegation) does
+    /// not fetch the contents.
     async fn await_reports(&self, deaths: &[Death]) -> Result<()> {
         let left = |death: &Death| REPORTED_WITHIN.saturating_sub(self.now().since(death.died_at));
         let is_recent = |death: &&Death| death.owned && death.target.is_file() && !left(death).is_zero();
@@ -170,7 +179,8 @@ impl Client {
         Ok(())
     }
 
-    /// Also returns what a removal of the other entries must say. `began` and `until` are as in [`Client::pinned`].
+    /// Checks which entries are still needed, and also returns the `Removal` to send when purging the rest.
+    /// `began` and `until` are as in [`Client::pinned`].
     async fn check_needs(
         &self,
         deaths: &[Death],
@@ -220,7 +230,7 @@ impl Client {
         } else {
             check.run(&entries).await?
         };
-        // The shard says what is wrong with an entry that was not found.
+        // Skip entries that were not found: the shard reports the error for them.
         let needed = spared.into_iter().filter(|spared| !spared.need.is_empty());
         Ok(needed.filter_map(|spared| Some((spared.entry.clone()?, spared))).collect())
     }

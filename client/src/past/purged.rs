@@ -1,4 +1,4 @@
-//! Deaths that the past of a directory has lost, because they were purged or collected.
+//! Deaths that are missing from a directory's history because they were purged or collected.
 
 use eggs_proto::limits::NAME_BYTES_MAX;
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, pb};
@@ -7,12 +7,14 @@ use crate::Client;
 use crate::error::{ClientError, Result};
 
 impl Client {
-    /// Checks that a directory still has the names that died in it from `since` to `until`, so that [`Client::undelete`] can bring
-    /// them back. Old versions that a policy has removed do not count if the name has a newer one. Of the names that a directory has
-    /// lost, only the last is known: if it died after `until`, this finds nothing.
+    /// Checks that a directory still has the names that were deleted in it from `since` to `until`, so that
+    /// [`Client::undelete`] can restore them. Old versions that a policy has removed are ignored if the name
+    /// has a newer version. Only the most recently deleted of a directory's lost names is known, so the check
+    /// passes if that name died after `until`.
     ///
     /// # Errors
-    /// `Other`: some of these names were purged or collected. The reason says since when the past is complete.
+    /// `Other` if some of these names were purged or collected. The reason states since when history is
+    /// complete.
     pub async fn check_deaths(&self, directory: InodeId, since: Time, until: Time) -> Result<()> {
         let lost = self.last_lost_death(directory).await?;
         if lost.is_unset() || lost < since || lost > until {
@@ -21,10 +23,12 @@ impl Client {
         Err(ClientError::collected(lost.0, format_args!("inode {directory}")))
     }
 
-    /// When the last of the names died that a directory has lost. Unset if it has lost none.
+    /// Returns the latest time of death among the names that a directory's history has lost, or an unset time
+    /// if it has lost none.
     pub(crate) async fn last_lost_death(&self, directory: InodeId) -> Result<Time> {
-        // There were no names in the first nanosecond of 1970. But a directory that has lost names refuses that instant, and says which
-        // is the first that it can answer for. No name comes after this one, so the shard reads no entries.
+        // Probe the first nanosecond of 1970, when no names existed. A directory that has lost history
+        // rejects that instant, and reports the earliest instant for which it can answer. No name sorts after
+        // `after_name`, so the shard reads no entries.
         let op = pb::List {
             directory: directory.0,
             at: Time::ZERO.next().0,

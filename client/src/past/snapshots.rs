@@ -1,4 +1,4 @@
-//! Snapshots, policies on how long the past is kept, and the control of collection.
+//! Snapshots, retention policies, and control of garbage collection.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,64 +16,72 @@ use crate::error::{ClientError, Refusal, Result};
 use crate::types::KeptPast;
 use crate::upkeep::{Keepers, Upkeep};
 
-/// The batches of one purge use the same list of snapshots for this long.
+/// How long the batches of one purge reuse the same list of snapshots.
 const PINS_FRESH: Duration = Duration::from_secs(1);
-/// The most snapshots that a refusal names.
+/// Maximum number of snapshots that an error message names.
 const NAMED_MAX: usize = 8;
 
-/// A directory that can be read as it was at an instant, with everything below it, whatever policies say.
+/// A snapshot keeps a directory and everything below it readable as of one instant, regardless of retention
+/// policies.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Snapshot {
-    /// Unique in its directory. Text of 1 to 255 bytes.
+    /// The name, which is unique within the directory. It is text of 1 to 255 bytes.
     pub name: String,
     pub directory: InodeId,
-    /// The instant that it shows. Pass it to [`Client::at`] to read the snapshot.
+    /// The instant that the snapshot captures. Pass it to [`Client::at`] to read the snapshot.
     pub instant: Time,
-    /// When the cluster removes it. `None`: it stays until a user removes it.
+    /// When the cluster removes the snapshot. If `None`, it stays until a user removes it.
     pub until: Option<Time>,
-    /// The user or program that made it, to show to people. `path` is the path that the directory had then.
+    /// The user or program that created the snapshot, for display. `path` is the directory's path at that
+    /// time.
     pub made_by: String,
     pub path: String,
 }
 
-/// A snapshot, with what [`Snapshot`] does not say of it.
+/// A [`Snapshot`] with additional details, such as its lock.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ListedSnapshot {
     pub snapshot: Snapshot,
-    /// Its own directory, or the one that has taken the place of that.
+    /// The directory under which the snapshot is listed: its own, or the directory that has replaced it.
     pub listed_at: InodeId,
-    /// Until then no login can remove it, or purge what it has. `None`: it is not locked.
+    /// The time until which no login can remove the snapshot or purge its contents. `None` if it is not
+    /// locked.
     pub locked_until: Option<Time>,
-    /// The user who has made it, as the cluster has seen, and who may remove it as a writer.
+    /// The user who created the snapshot, as recorded by the cluster. This user needs only the writer role to
+    /// remove it.
     pub maker: Option<String>,
 }
 
 /// # Snapshots and retention
 impl Client {
-    /// All snapshots, by directory and name. A user who has only grants gets those in its directories and above them.
+    /// Returns all snapshots, sorted by directory and name. A user who has only grants gets the snapshots in
+    /// and above the granted directories.
     pub async fn snapshots(&self) -> Result<Vec<Snapshot>> {
         Ok(self.pins().await?.pins.into_iter().map(Snapshot::from_wire).collect())
     }
 
-    /// As [`Client::snapshots`], with their locks.
+    /// Like [`Client::snapshots`], but includes the snapshots' locks.
     pub async fn listed_snapshots(&self) -> Result<Vec<ListedSnapshot>> {
         Ok(self.pins().await?.pins.into_iter().map(ListedSnapshot::from_wire).collect())
     }
 
-    /// The snapshot with a name, for reading `path`. Pass its instant to [`Client::at`].
+    /// Finds the snapshot called `name` for reading `path`. Pass its instant to [`Client::at`].
     ///
-    /// Names are unique only in a directory, so the path says which is meant: the snapshot that has the path in it. Failing that,
-    /// it is one of a directory that the path leads through now, or that is or was below the path.
+    /// Names are unique only within a directory, so the path selects the snapshot. A snapshot that contains
+    /// the path is preferred. Otherwise, a snapshot matches if the path currently leads through its
+    /// directory, or if its directory is or was below the path.
     ///
     /// # Errors
-    /// `NotFound`: no snapshot has the name. `Other`: only snapshots of other directories have it, or the path does not tell which is
-    /// meant; the reason lists their instants.
+    /// - `NotFound` if no snapshot has the name.
+    /// - `Other` if only snapshots of other directories have the name, or if the choice is ambiguous. The
+    ///   reason lists their instants.
     pub async fn snapshot(&self, name: &str, path: impl AsRef<[u8]>) -> Result<Snapshot> {
         self.snapshot_for_all(name, &[path.as_ref()]).await
     }
 
-    /// As [`Client::snapshot`], for several paths. The name must mean the same instant for all of them. No path counts as `/`.
+    /// Like [`Client::snapshot`], but for several paths. The name must resolve to the same instant for all of
+    /// them. An empty list of paths is treated as `/`.
     #[doc(hidden)]
     pub fn snapshot_for_all<'a>(
         &'a self,
@@ -117,7 +125,7 @@ impl Client {
         })
     }
 
-    /// Those of the snapshots that a path may mean. They are in the order of their instants.
+    /// Returns the snapshots in `named` that may apply to `path`. `named` must be sorted by instant.
     async fn snapshots_for<'a>(&self, named: &'a [Snapshot], path: &[u8]) -> Result<Vec<&'a Snapshot>> {
         let mut meant = Vec::new();
         let mut ends = BTreeSet::new();
@@ -145,7 +153,8 @@ impl Client {
         Ok(meant)
     }
 
-    /// The directories that a path led through at an instant, as far as it led, and the one at its end.
+    /// Returns the directories that a path led through at an instant, as far as it could be resolved, and the
+    /// final directory if the whole path resolved.
     async fn directories_on(&self, path: &[u8], at: Time) -> Result<(Vec<InodeId>, Option<InodeId>)> {
         let view = self.at(at);
         let mut here = Vec::new();
@@ -161,17 +170,19 @@ impl Client {
         Ok((found, end))
     }
 
-    /// Keeps a directory, with everything below it, readable as it is at `snapshot.instant`, which may be at most 45
-    /// minutes ago. With [`Time::ZERO`] it is of an instant during this call, and no concurrent purge takes anything from it.
+    /// Keeps a directory and everything below it readable as of `snapshot.instant`, which may be at most 45
+    /// minutes ago. If the instant is [`Time::ZERO`], the snapshot captures an instant during this call, and
+    /// no concurrent purge removes anything from it.
     pub async fn create_snapshot(&self, snapshot: Snapshot) -> Result<Snapshot> {
         self.put_snapshot(snapshot, Time::ZERO).await.map(Snapshot::from_wire)
     }
 
-    /// As [`Client::create_snapshot`], and until `snapshot.until` no login can remove it, or purge what it has. Needs an admin of the
-    /// cluster. If the directory has a snapshot with this name and instant, that one is locked. A lock is never shortened.
+    /// Like [`Client::create_snapshot`], but no login can remove the snapshot or purge its contents until
+    /// `snapshot.until`. Requires a cluster admin. If the directory already has a snapshot with this name and
+    /// instant, that snapshot is locked. A lock is never shortened.
     ///
     /// # Errors
-    /// `Invalid`: `until` is missing or has passed, or some host is not upgraded.
+    /// `Invalid` if `until` is missing or has passed, or if some host is not upgraded.
     pub async fn create_locked_snapshot(&self, snapshot: Snapshot) -> Result<ListedSnapshot> {
         self.check_has_locks().await?;
         let Some(until) = snapshot.until.filter(|&until| until > self.date()) else {
@@ -187,7 +198,7 @@ impl Client {
         self.put_pin(pb::PutPin { pin: Some(pin), is_of_now }).await
     }
 
-    /// Servers of 0.3.0 would ignore a lock.
+    /// Fails unless all hosts support locked snapshots. Servers running 0.3.0 would ignore a lock.
     async fn check_has_locks(&self) -> Result<()> {
         if self.cluster_map().await?.level < LEVEL_NEEDS {
             let why = "locked snapshots must wait until all hosts have the new version";
@@ -196,14 +207,14 @@ impl Client {
         Ok(())
     }
 
-    /// All snapshots, and the instant at which they were read.
+    /// Returns all pins (snapshots), and the instant at which they were read.
     pub(crate) fn pins(&self) -> BoxFuture<'_, Result<pb::ListPinsReply>> {
         self.list_pins(pb::ListPins::default())
     }
 
     fn list_pins(&self, op: pb::ListPins) -> BoxFuture<'_, Result<pb::ListPinsReply>> {
         Box::pin(async move {
-            // A snapshot that is made while this request is under way may be missing from the reply.
+            // A snapshot that is created while this request is in flight may be missing from the reply.
             let before = self.now();
             let reply = self.shared.ask_registry(op).await?;
             Ok(pb::ListPinsReply { read_at: reply.read_at.min(before.0), ..reply })
@@ -217,14 +228,15 @@ impl Client {
         created.map_err(|error| error.on(what))
     }
 
-    /// Removes a snapshot and returns it. Files that only this snapshot kept may be collected from now on. Needs an admin of its
-    /// directory, or the writer who has made it.
+    /// Removes a snapshot and returns it. Files that only this snapshot kept may be collected from now on.
+    /// Requires an admin of the snapshot's directory, or the writer who created it.
     pub async fn remove_snapshot(&self, directory: InodeId, name: &str) -> Result<Snapshot> {
         self.delete_pin(pb::DeletePin { name: name.to_owned(), directory: directory.0, ..Default::default() })
             .await
     }
 
-    /// As [`Client::remove_snapshot`], even if it is locked. Needs [`crate::Options::secret`].
+    /// Like [`Client::remove_snapshot`], but also removes a locked snapshot. Requires
+    /// [`crate::Options::secret`].
     pub async fn remove_locked_snapshot(&self, directory: InodeId, name: &str) -> Result<Snapshot> {
         let op = pb::DeletePin { name: name.to_owned(), directory: directory.0, ..Default::default() };
         self.delete_pin(pb::DeletePin { breaks_lock: true, ..op }).await
@@ -237,8 +249,9 @@ impl Client {
         removed.map(Snapshot::from_wire).map_err(|error| error.on(format_args!("snapshot {name}")))
     }
 
-    /// Changes how much of the past of a directory is kept: sets what `set` says, and inherits the words in `unset` again.
-    /// Other words stay as they are. A policy that keeps less takes effect after a day, or at once with `now`.
+    /// Changes the retention policy of a directory. The values in `set` are applied, the settings in `unset`
+    /// are inherited again, and all other settings stay unchanged. A policy that keeps less takes effect
+    /// after a day, or immediately if `now` is set.
     pub async fn set_retention(
         &self,
         path: impl AsRef<[u8]>,
@@ -269,8 +282,8 @@ impl Client {
         self.change(directory, write_op::Op::SetRetention(op)).await
     }
 
-    /// Says whether the daily and weekly snapshots of a directory, and of those below it, are locked until they end. `None` inherits that
-    /// again. Locks that exist stay. Needs an admin of the cluster.
+    /// Sets whether the daily and weekly snapshots of a directory and its subdirectories are locked until
+    /// they expire. `None` restores inheritance. Existing locks remain. Requires a cluster admin.
     pub async fn set_snapshot_locking(&self, path: impl AsRef<[u8]>, locked: Option<bool>) -> Result<()> {
         let what = String::from_utf8_lossy(path.as_ref()).into_owned();
         let directory = self.directory(path).await?.inode();
@@ -285,12 +298,13 @@ impl Client {
         self.check_has_locks().await?;
         let set = Some(pb::Kept { locked, ..Default::default() });
         let unset = Vec::from_iter(locked.is_none().then_some(retention::LOCKED));
-        // It ends nothing, so it need not wait for a day.
+        // This change removes no history, so it can skip the one-day delay.
         let op = pb::SetRetention { directory: directory.0, set, unset, now: true, ..Default::default() };
         self.change(directory, write_op::Op::SetRetention(op)).await
     }
 
-    /// Until all hosts are upgraded, the policy is stored in its old form and has no effect.
+    /// Stores a retention policy in its old format, which is used until all hosts are upgraded. The policy
+    /// has no effect until then.
     async fn set_retention_as_before(
         &self,
         directory: InodeId,
@@ -312,7 +326,7 @@ impl Client {
         self.set_policy_inode(directory, pb::PolicyKind::PolicySnapshot, value).await
     }
 
-    /// Pauses or continues collection. Needs [`crate::Options::secret`].
+    /// Pauses or resumes garbage collection. Requires [`crate::Options::secret`].
     pub async fn pause_collection(&self, paused: bool) -> Result<()> {
         self.shared
             .tell_registry(registry_request::Op::PauseCollection(pb::PauseCollection {
@@ -322,16 +336,16 @@ impl Client {
             .await
     }
 
-    /// Declares the hosts' clocks right, so that the cluster follows them after a leap. If they are ahead, locks and history end
-    /// early. Needs [`crate::Options::secret`].
+    /// Declares that the hosts' clocks are correct, so that the cluster follows them after a clock jump. If
+    /// they are ahead, locks and history expire early. Requires [`crate::Options::secret`].
     pub async fn trust_clock(&self) -> Result<()> {
-        // A registry of 0.4.0 takes this for a pause, which destroys nothing.
+        // A registry running 0.4.0 interprets this as a pause, which destroys nothing.
         let op = pb::PauseCollection { paused: true, trusts_clock: true };
         self.shared.tell_registry(registry_request::Op::PauseCollection(op)).await
     }
 
-    /// Keeps files from being collected for the next hour, also if they have lost their names. Readers of this library
-    /// do this by themselves. Only [`Client::use_file`] keeps a file from a purge, too.
+    /// Protects files from garbage collection for the next hour, even if they have lost their names. This
+    /// library's readers do so automatically. Only [`Client::use_file`] also protects a file from a purge.
     pub async fn hold_files(&self, files: &[InodeId]) -> Result<()> {
         for &file in files {
             self.change(
@@ -343,7 +357,8 @@ impl Client {
         Ok(())
     }
 
-    /// All snapshots, which must stay readable after a purge of what died `until` then. They are read after the purge `began`.
+    /// Returns all snapshots, which must stay readable after a purge of entries that died up to `until`. A
+    /// cached list is used only if it was read after the purge `began`.
     pub(crate) async fn pinned(&self, began: Instant, until: Time) -> Result<Arc<Keepers>> {
         if !self.shared.map().has_level_past {
             // There are no snapshots before all hosts are upgraded.
@@ -359,7 +374,7 @@ impl Client {
         }
     }
 
-    /// As [`Client::pinned`], but it always asks the registry.
+    /// Like [`Client::pinned`], but always queries the registry.
     pub(crate) async fn read_keepers(&self, until: Time) -> Result<Arc<Keepers>> {
         let known = self.pinned.lock().clone();
         let asked = Instant::now();
@@ -371,7 +386,8 @@ impl Client {
     }
 }
 
-/// The instants and directories of the newest snapshots, for people. They are passed oldest first.
+/// Formats the instants and directories of the newest snapshots for an error message. `snapshots` must be
+/// ordered oldest first.
 fn instants<'a>(snapshots: impl DoubleEndedIterator<Item = &'a Snapshot>) -> String {
     let words = |snapshot: &Snapshot| match snapshot.path.as_str() {
         "" => format!("{} (inode {})", snapshot.instant.0, snapshot.directory),
@@ -401,7 +417,7 @@ impl Snapshot {
             made_by: self.made_by,
             path: self.path,
             locked_until: 0,
-            // The registry sets these.
+            // The registry sets the remaining fields.
             made_at: 0,
             successor: 0,
             is_protected: false,

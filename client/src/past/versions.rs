@@ -1,8 +1,9 @@
-//! The versions of a name, newest first: what it led to, from when to when, and how each version began and ended.
+//! The versions of a name, newest first: their targets, their lifetimes, and how each version began and
+//! ended.
 //!
-//! The dead map has the deaths of a name in the order of time, and can be read from any instant on. To go back in it, a page is
-//! read from a guessed instant on, and the guess is made again when there is too much after it. So a name may have had millions
-//! of versions, and only a page of them is in memory.
+//! The dead map stores the deaths of a name in chronological order, and can be read forwards from any
+//! instant. To go backwards, a page is read from a guessed instant, and the guess is revised if too many
+//! deaths follow it. Only one page is in memory, even if a name has had millions of versions.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -17,35 +18,39 @@ use crate::names::removals::said_to_begin;
 use crate::types::{ListOptions, Metadata};
 use crate::{Client, Directory, View};
 
-/// Deaths read at once.
+/// Number of deaths that are read in one page.
 const PAGE: usize = 256;
 
-/// What a name led to for some time.
+/// The target that a name had during one period.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub struct Version {
     pub target: InodeId,
     pub created_at: Time,
-    /// `None`: it is there.
+    /// When the version lost the name, or `None` if it is the current version.
     pub died_at: Option<Time>,
     pub came: Came,
-    /// `None`: it is there.
+    /// How the version lost the name, or `None` if it is the current version.
     pub went: Option<Went>,
-    /// The login that has deleted, replaced or moved it. An open cluster has no logins, and 0.2.0 did not record them.
+    /// The login that deleted, replaced or moved the version. An open cluster has no logins, and 0.2.0 did
+    /// not record them.
     pub ended_by: Option<String>,
-    /// Whether what died is still dead, so that [`Client::undelete`] brings it back.
+    /// Whether the dead entry still owns its inode, so that [`Client::undelete`] can restore it.
     pub owned: bool,
-    /// The present attributes. Sizes and checksums never change. `None` if the inode is gone.
+    /// The inode's current attributes, or `None` if the inode no longer exists. Sizes and checksums never
+    /// change.
     pub metadata: Option<Metadata>,
-    /// What says whether it is a version for S3, too. The versions behind a hard link share it.
+    /// The raw entry, which determines whether this is also an S3 version. All versions behind a hard link
+    /// share one entry.
     #[doc(hidden)]
     pub entry: pb::Entry,
 }
 
 impl Version {
-    /// The last instant at which the version was complete. `None` if it still has the name. The contents of a directory are deleted
-    /// before the directory itself. So for a directory this is when its removal began, if [`Client::begin_removal`] has recorded that
-    /// and no later removal has replaced the record.
+    /// Returns the last instant at which the version was complete, or `None` if it still has the name. A
+    /// directory's contents are deleted before the directory itself, so for a directory this is the start of
+    /// its removal, provided that [`Client::begin_removal`] recorded it and no later removal has overwritten
+    /// the record.
     pub fn last_there(&self) -> Option<Time> {
         let last = Time(self.died_at?.0 - 1);
         let directory = self.metadata.as_ref().filter(|_| !matches!(self.went, Some(Went::To(_))));
@@ -59,11 +64,11 @@ impl Version {
 #[non_exhaustive]
 pub enum Came {
     Created,
-    /// Created in the place of the version before.
+    /// The version was created in place of the previous version.
     Replaced,
-    /// It was moved, or undeleted, from another name.
+    /// The version was moved or undeleted from another name.
     From(OtherName),
-    /// It had been deleted here.
+    /// The version had been deleted under this name, and was restored.
     Undeleted,
 }
 
@@ -72,10 +77,11 @@ pub enum Came {
 #[non_exhaustive]
 pub enum Went {
     Deleted,
-    /// The next version took its place.
+    /// The next version replaced this version.
     Replaced,
     To(OtherName),
-    /// It was deleted, and undeleted elsewhere. Or it was moved by an earlier version of the cluster, which did not record where to.
+    /// The version was deleted and then undeleted elsewhere, or was moved by an earlier release that did not
+    /// record the destination.
     Elsewhere,
 }
 
@@ -98,21 +104,22 @@ pub struct Versions {
     client: Client,
     here: OtherName,
     what: Arc<str>,
-    /// Newest first.
+    /// Entries that were read but not yet returned, newest first.
     ready: VecDeque<Listed>,
-    /// Target and beginning of the version that was returned last.
+    /// The target and creation time of the most recently returned version.
     newer: Option<(InodeId, Time)>,
     back: Back,
-    /// While a hard link had the name: what is left of that time, and the versions in its anchor.
+    /// Set while iterating over a period in which a hard link had the name: the remainder of that period, and
+    /// the versions in the link's anchor.
     linked: Option<Box<(Version, Versions)>>,
 }
 
 /// # Versions
 impl Client {
-    /// What the last name of a path leads to, and what it has led to before, newest first.
+    /// Lists the current and former targets of the last component of a path, newest first.
     ///
     /// # Errors
-    /// There is no such directory. If nothing ever had the name there, that is not an error.
+    /// Fails if the parent directory does not exist. A name that never existed is not an error.
     pub async fn versions(&self, path: impl AsRef<[u8]>) -> Result<Versions> {
         self.at(Time::ZERO).versions(path).await
     }
@@ -120,7 +127,7 @@ impl Client {
 
 /// # Versions
 impl Directory {
-    /// What a name leads to, and what it has led to before, newest first.
+    /// Lists the current and former targets of a name, newest first.
     pub async fn versions(&self, name: impl AsRef<[u8]>) -> Result<Versions> {
         let (name, what) = self.checked(name.as_ref())?;
         self.client.at(Time::ZERO).versions_in(self.inode, name, what).await
@@ -128,11 +135,13 @@ impl Directory {
 }
 
 impl View {
-    /// All versions of the last name of a path, newest first, also those that came after the instant of the view. Only the directories
-    /// on the way are those of that instant, so they may have been deleted since.
+    /// Lists all versions of the last component of a path, newest first, including versions created after the
+    /// instant of the view. Only the parent directories are resolved at that instant, so they may have been
+    /// deleted since.
     ///
     /// # Errors
-    /// There was no such directory then. If nothing ever had the name there, that is not an error.
+    /// Fails if the parent directory did not exist at that instant. A name that never existed is not an
+    /// error.
     pub async fn versions(&self, path: impl AsRef<[u8]>) -> Result<Versions> {
         let (directory, name, what) = self.client().place_of(path.as_ref(), self.time()).await?;
         self.versions_in(directory, name, what).await
@@ -141,17 +150,18 @@ impl View {
     async fn versions_in(&self, directory: InodeId, name: Bytes, what: String) -> Result<Versions> {
         let client = self.client();
         let what: Arc<str> = what.into();
-        // The shortest name that begins with it comes first.
+        // The listing is by prefix, but the exact name sorts first.
         let options =
             ListOptions { prefix: name.clone(), attributes: true, page: 1, ..ListOptions::default() };
         let mut living =
             match Listing::new(client, directory, options, what.clone()).with_links().fetch_listed().await {
-                // Nothing lives in a directory that was deleted.
+                // A deleted directory has no living entries.
                 Err(error) if error.is_not_found() && !self.time().is_unset() => Vec::new(),
                 living => living?,
             };
         living.retain(|listed| listed.entry.name == name);
-        // What dies meanwhile is not seen twice.
+        // Read only deaths up to this instant, so that an entry that dies in the meantime is not returned
+        // twice.
         let newest = living.first().map_or_else(|| client.now(), |living| living.entry.created_at);
         Ok(Versions {
             client: client.clone(),
@@ -166,12 +176,12 @@ impl View {
 }
 
 impl Versions {
-    /// The directory in which the name is or was.
+    /// Returns the directory that contains or contained the name.
     pub fn directory(&self) -> InodeId {
         self.here.directory
     }
 
-    /// The next older version; `None` after the first that there was.
+    /// Returns the next older version, or `None` after the oldest.
     pub async fn next(&mut self) -> Result<Option<Version>> {
         loop {
             if let Some(version) = self.next_behind_link().await? {
@@ -189,12 +199,13 @@ impl Versions {
         }
     }
 
-    /// The next version that the hard link has led to. The newest has the link as its target if that is dead, for [`Client::undelete`].
+    /// Returns the next version that the hard link has pointed to. If the link is dead, the newest version
+    /// has the link as its target, for use with [`Client::undelete`].
     async fn next_behind_link(&mut self) -> Result<Option<Version>> {
         while let Some((link, behind)) = self.linked.as_deref_mut() {
             let Some(Version { target, created_at, metadata, ended_by, .. }) = behind.next_entry().await?
             else {
-                // The older ones were collected.
+                // The older versions were collected.
                 return Ok(self.linked.take().map(|linked| Version { metadata: None, ..linked.0 }));
             };
             if link.died_at.is_some_and(|died_at| died_at <= created_at) {
@@ -215,7 +226,7 @@ impl Versions {
     }
 
     async fn next_entry(&mut self) -> Result<Option<Version>> {
-        // The version before says how one came.
+        // Read one entry ahead, because the previous version determines how a version got its name.
         while self.ready.len() < 2 && !self.back.is_over() {
             match self.read().await? {
                 Some(deaths) => {
@@ -253,7 +264,7 @@ impl Versions {
         }))
     }
 
-    /// The deaths of the next page, oldest first; `None` if there are too many.
+    /// Reads the next page of deaths, oldest first. Returns `None` if they do not fit in one page.
     async fn read(&self) -> Result<Option<Vec<Listed>>> {
         let OtherName { directory, name } = &self.here;
         let options = ListOptions {
@@ -270,7 +281,7 @@ impl Versions {
         while deaths.len() < PAGE {
             let page = listing.fetch_listed().await?;
             let all = deaths.len() + page.len();
-            // Longer names that begin with it come after it.
+            // The listing is by prefix, but longer names sort after the exact name.
             let is_next = |death: &Listed| {
                 death.entry.name == *name && death.entry.died_at < Some(Time(self.back.before))
             };
@@ -283,7 +294,7 @@ impl Versions {
     }
 }
 
-/// `older`: target and death of the version before.
+/// Determines how a version got its name. `older` is the target and time of death of the previous version.
 fn came(listed: &Listed, here: &OtherName, older: Option<(InodeId, Option<Time>)>) -> Came {
     match (listed.came_from.as_ref().map(OtherName::of), older) {
         (Some(from), _) if from == *here => Came::Undeleted,
@@ -295,7 +306,7 @@ fn came(listed: &Listed, here: &OtherName, older: Option<(InodeId, Option<Time>)
     }
 }
 
-/// `newer`: target and beginning of the version after.
+/// Determines how a version lost its name. `newer` is the target and creation time of the next version.
 fn went(listed: &Listed, newer: Option<(InodeId, Time)>) -> Option<Went> {
     let died_at = listed.entry.died_at?;
     Some(match (&listed.went_to, newer) {
@@ -308,17 +319,17 @@ fn went(listed: &Listed, newer: Option<(InodeId, Time)>) -> Option<Went> {
     })
 }
 
-/// Where the next page is, going back in time.
+/// A cursor that pages backwards in time through the deaths of a name.
 #[derive(Debug)]
 struct Back {
-    /// Deaths before this instant were not read yet.
+    /// Deaths before this instant have not been read yet.
     before: u64,
-    /// How long before it the page begins.
+    /// How long before `before` the next page begins, in nanoseconds.
     step: u64,
 }
 
 impl Back {
-    /// The page has the deaths after this instant. Nothing died in the first nanosecond of 1970.
+    /// Returns the instant after which the next page begins. No entry died in the first nanosecond of 1970.
     fn after(&self) -> Time {
         Time(self.before.saturating_sub(self.step).max(1))
     }
@@ -327,9 +338,9 @@ impl Back {
         self.before <= 2
     }
 
-    /// There were more deaths than a page has.
+    /// Shrinks the step after it covered more deaths than fit in a page.
     fn was_too_far(&mut self) {
-        // Of the time that there is, not of a guess beyond it. The shortest step has room for one death.
+        // Clamp the step to the remaining time before dividing it. The shortest step still covers one death.
         self.step = (self.step.min(self.before) / 16).max(2);
     }
 
@@ -382,11 +393,11 @@ mod tests {
         assert_eq!(came(&two, &here(), older(&one)), Came::Replaced);
         assert_eq!(went(&two, newer(&back)), Some(Went::Deleted));
         assert_eq!((came(&back, &here(), older(&two)), went(&back, None)), (Came::Undeleted, None));
-        // After a while without a version.
+        // Versions separated by a period in which the name did not exist.
         assert_eq!(came(&listed(3, 50, 60, true), &here(), older(&one)), Came::Created);
         assert_eq!(went(&listed(3, 50, 60, true), newer(&listed(4, 70, 0, true))), Some(Went::Deleted));
         assert_eq!(went(&listed(3, 50, 60, false), None), Some(Went::Elsewhere));
-        // What is noted counts for more.
+        // A recorded origin or destination takes precedence over the neighbouring versions.
         let other = OtherName { directory: inode(9), name: "g".into() };
         let wire = |name: &OtherName| {
             Some(pb::OtherName { directory: name.directory.0, name: name.name.clone(), died_at: 0 })
@@ -398,7 +409,7 @@ mod tests {
         assert_eq!(came(&back, &here(), older(&two)), Came::Undeleted);
     }
 
-    /// Reads pages as [`Versions`] does; how many it takes.
+    /// Reads pages as [`Versions`] does, and returns the number of pages needed.
     fn read_back(deaths: &[u64], newest: u64) -> usize {
         let mut back = Back { before: newest + 1, step: u64::MAX };
         let mut seen = Vec::new();
@@ -426,7 +437,7 @@ mod tests {
         let now = 50 * YEAR;
         assert_eq!(read_back(&[], now), 1);
         assert_eq!(read_back(&[now - YEAR, now - 5, now], now), 1);
-        // One a minute for a month, after one of long ago; then as fast as it goes.
+        // One very old death, then one per minute for a month, then one per nanosecond.
         let mut deaths = vec![now - 10 * YEAR];
         deaths.extend((0..43_200).map(|minute| now - YEAR + minute * 60_000_000_000));
         deaths.extend((0..20_000).map(|n| now - 20_000 + n));

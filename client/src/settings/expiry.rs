@@ -1,4 +1,5 @@
-//! A directory takes its own `expire` along. These checks refuse that where it would delete files that were meant to stay (ADR 0082).
+//! A directory keeps its own `expire` policy when it is moved. These checks reject the move if that would
+//! delete files that were meant to stay (ADR 0082).
 
 use eggs_proto::names::{ABOVE_RULE, LIFECYCLE, MOVED, MOVING, REPLACED};
 use eggs_proto::pb::Policies;
@@ -25,7 +26,8 @@ fn has_xattr(directory: &Metadata, name: &str) -> bool {
     directory.xattrs.iter().any(|(own, _)| own == name)
 }
 
-/// The `expire` of a staging directory is meant for its leftovers. `there` are the policies of the destination.
+/// Fails if the staged directory's own `expire`, which is meant to clean up leftovers, is shorter than the
+/// destination's. `there` holds the policies of the destination.
 pub(crate) fn check_staged(staged: &Metadata, there: &Policies, what: &str) -> Result<()> {
     if age_ns(Lifetime::Expire, staged.policies.as_ref()) >= age_ns(Lifetime::Expire, Some(there)) {
         return Ok(());
@@ -35,7 +37,8 @@ pub(crate) fn check_staged(staged: &Metadata, there: &Policies, what: &str) -> R
 }
 
 impl Handover {
-    /// If the policies of a pair are a lifecycle rule, the new directories on its path must say so as the old ones do.
+    /// If the policies of `pair` implement a lifecycle rule, copies the rule's marker attributes from the old
+    /// directories on its path to the new ones.
     pub(super) async fn copy_marks_of_rule(&self, pair: &Pair) -> Result<()> {
         if !deletes(Some(&pair.old.policies)) {
             return Ok(());
@@ -59,7 +62,8 @@ impl Handover {
 }
 
 impl Client {
-    /// Refuses to take a lifecycle rule from its prefix, or to bring an `expire` below a directory that asks for a longer one.
+    /// Rejects a move that would take a lifecycle rule away from its prefix, or put an `expire` below a
+    /// directory that has a longer one.
     pub(crate) fn check_expiry_stays<'a>(
         &'a self,
         leaving: Leaving<'a>,
@@ -93,7 +97,8 @@ impl Client {
         })
     }
 
-    /// Whether a bucket above has rules, and this tree has their policies.
+    /// Returns whether an enclosing bucket has lifecycle rules, and this tree carries policies that implement
+    /// them.
     async fn has_lifecycle_rule(&self, top: &Metadata, parent: InodeId) -> Result<bool> {
         let has_own = deletes(top.policies.as_ref());
         if !has_own && !has_xattr(top, ABOVE_RULE) {
@@ -115,7 +120,8 @@ impl Client {
 }
 
 impl<'a> Internal<'a> {
-    /// Whether all files that a tree had at an instant are older by now than the `expire` of its top.
+    /// Returns whether all files that a tree contained at the instant `then` are by now older than the
+    /// `expire` of its top directory.
     pub fn has_expired(self, top: InodeId, then: Time) -> BoxFuture<'a, Result<bool>> {
         Box::pin(async move {
             let client = self.0;

@@ -1,4 +1,4 @@
-//! Finds what is set on a directory, or anywhere in a tree.
+//! Finds the settings of a directory, or of all directories in a tree.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,22 +14,23 @@ use crate::error::{ClientError, Result, if_found};
 use crate::names::breadth_first::DIRECTORIES_AT_ONCE;
 use crate::types::{ListOptions, Policies};
 
-/// The longest chain of successors that is followed.
+/// Maximum length of a chain of successors that is followed.
 const SUCCESSORS_MAX: usize = 1024;
-/// Directories that are entered before the walk turns to those in them.
+/// Number of directories that the walk reads before it descends into their subdirectories.
 const WAVE: usize = 16 * DIRECTORIES_AT_ONCE;
 
-/// What is set on one directory.
+/// The settings of one directory.
 #[derive(Debug)]
 pub(super) struct Settings {
     pub directory: InodeId,
-    /// From the top of the tree, with a slash before each name. It ends where it gets too long for a path.
+    /// The path from the top of the tree, with a slash before each name. Truncated to the maximum path
+    /// length.
     pub path: Vec<u8>,
     pub parent: InodeId,
     pub areas: Vec<u64>,
     pub policies: Policies,
     pub has_keys: bool,
-    /// An earlier handover has given its settings to another directory.
+    /// Whether an earlier handover has transferred this directory's settings to another directory.
     pub has_successor: bool,
     pub registered: pb::RegisteredSettings,
 }
@@ -59,12 +60,12 @@ impl Settings {
 #[derive(Debug, Default)]
 pub(super) struct TreeSettings {
     pub directories: Vec<Settings>,
-    /// A handover into the tree, or out of it, is not finished.
+    /// Whether a handover into or out of the tree is still in progress.
     pub is_changing: bool,
 }
 
 impl Client {
-    /// The kinds of settings that a directory has itself.
+    /// Returns the kinds of settings that are set on the directory itself.
     #[doc(hidden)]
     pub fn settings_of(&self, directory: InodeId) -> BoxFuture<'_, Result<Vec<Setting>>> {
         Box::pin(async move {
@@ -74,7 +75,8 @@ impl Client {
         })
     }
 
-    /// The kinds of settings on a directory and on all below it. This lists the whole tree.
+    /// Returns the kinds of settings on a directory and on all directories below it. This lists the whole
+    /// tree.
     #[doc(hidden)]
     pub fn settings_in_tree(&self, top: InodeId) -> BoxFuture<'_, Result<BTreeSet<Setting>>> {
         Box::pin(async move {
@@ -83,7 +85,7 @@ impl Client {
         })
     }
 
-    /// The directory that has got the settings of this one, after one handover or several.
+    /// Returns the directory that has received the settings of `directory`, after one or more handovers.
     #[doc(hidden)]
     pub fn successor_of(&self, directory: InodeId) -> BoxFuture<'_, Result<Option<InodeId>>> {
         Box::pin(async move {
@@ -103,12 +105,13 @@ impl Client {
         reply.attributes.ok_or_else(|| ClientError::other_reply("stat"))
     }
 
-    /// Whether the cluster has the level with handovers.
+    /// Returns whether the cluster's feature level supports handovers.
     pub(super) async fn has_handovers(&self) -> Result<bool> {
         Ok(self.shared.map().has_level_needs || self.cluster_map().await?.level >= LEVEL_NEEDS)
     }
 
-    /// Walks depth first, and drops directories without settings in batches, so its memory does not grow with the size of the tree.
+    /// Collects the settings in a tree. Walks depth first, and discards directories without settings in
+    /// batches, so memory use does not grow with the size of the tree.
     pub(super) fn tree_settings(&self, top: InodeId) -> BoxFuture<'_, Result<TreeSettings>> {
         Box::pin(async move {
             let enter = |(directory, path)| async move {
@@ -152,7 +155,7 @@ impl Client {
         Ok(below)
     }
 
-    /// What the directory's shard has. [`Client::add_registered`] adds the rest.
+    /// Reads the settings that the directory's shard stores. [`Client::add_registered`] adds the rest.
     pub(super) async fn shard_settings(&self, directory: InodeId, path: Vec<u8>) -> Result<Settings> {
         let has_keys = async {
             if !self.shared.map().has_level_placeholders {
@@ -174,7 +177,8 @@ impl Client {
         })
     }
 
-    /// Adds what the registry has. Returns whether an unfinished handover names one of the directories.
+    /// Adds the settings that the registry stores. Returns whether an unfinished handover involves one of the
+    /// directories.
     pub(super) async fn add_registered(&self, directories: &mut [Settings]) -> Result<bool> {
         if !self.has_handovers().await? {
             return self.add_registered_as_before(directories).await.map(|()| false);
@@ -196,7 +200,8 @@ impl Client {
         Ok(is_changing)
     }
 
-    /// Until all hosts are upgraded, only grants and the exports that the caller may list are found.
+    /// Adds the registry's settings while some hosts are not upgraded. Finds only grants, and the exports
+    /// that the caller may list.
     async fn add_registered_as_before(&self, directories: &mut [Settings]) -> Result<()> {
         if !self.shared.map().has_level_placeholders {
             return Ok(());

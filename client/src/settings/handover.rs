@@ -1,13 +1,15 @@
-//! A handover gives the settings of each directory in a tree to its *successor*: the directory at the same path in another tree (SE-1).
+//! A handover transfers the settings of each directory in a tree to its *successor*: the directory at the
+//! same path in another tree (SE-1).
 //!
 //! | step | undo |
 //! |---|---|
-//! | 1. [`Handover::plan`] pairs the directories, and [`Handover::check`] refuses what the user may not do | |
+//! | 1. [`Handover::plan`] pairs the directories, and [`Handover::check`] rejects what the user may not do | |
 //! | 2. [`Handover::copy`] sets quotas, policies and keys on the successors; the janitor marks their areas | [`Handover::undo`], [`Handover::undo_earlier_tries`] |
-//! | 3. [`Handover::switch`] gives the new tree its name; this decides | |
-//! | 4. [`Handover::finish`] notes the successors, and moves the registry's settings and the keys | |
+//! | 3. [`Handover::switch`] gives the new tree its name; this is the commit point | |
+//! | 4. [`Handover::finish`] records the successors, and moves the registry's settings and the keys | |
 //!
-//! Every step can be repeated with a new plan. The old directories keep their policies, because their history goes by them.
+//! Every step can be repeated with a new plan. The old directories keep their policies, because these still
+//! govern their history.
 
 use std::collections::BTreeSet;
 
@@ -27,18 +29,19 @@ use crate::error::{ClientError, Result, if_found};
 use crate::names::path::Path;
 use crate::types::Replace;
 
-/// A policy or another setting of a directory that does not hold at its path any more.
+/// A policy or other directory setting that no longer applies at its path.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DroppedPolicy {
     pub path: Vec<u8>,
-    /// `span`, `keep` and so on; or `quota`, `grants`, `export`, `access keys` or `keys`.
+    /// The name of the policy (`span`, `keep` and so on) or of the setting (`quota`, `grants`, `export`,
+    /// `access keys` or `keys`).
     pub policy: &'static str,
-    /// For people.
+    /// A human-readable explanation.
     pub reason: String,
 }
 
-/// The plan of a handover, and what was done of it.
+/// The plan of a handover, and its progress.
 #[derive(Debug)]
 pub struct Handover {
     pub(super) client: Client,
@@ -46,11 +49,12 @@ pub struct Handover {
     pub(super) old: pb::NamedDirectory,
     pub(super) new: pb::NamedDirectory,
     pub(super) pairs: Vec<Pair>,
-    /// Directories with settings, and without a successor. They end as by `rm -r`.
+    /// Directories that have settings but no successor. Their settings end as they would with `rm -r`.
     pub(super) unpaired: Vec<Settings>,
-    /// Another handover of the old tree is not finished, so the plan may lack settings.
+    /// Whether another handover of the old tree is in progress, in which case the plan may be missing
+    /// settings.
     pub(super) is_changing: bool,
-    /// Policies that were taken out of the plan.
+    /// Policies that were removed from the plan because the user may not set them.
     pub(super) denied: Vec<DroppedPolicy>,
     keys: Vec<KeyMove>,
 }
@@ -63,14 +67,15 @@ pub(super) struct Pair {
 }
 
 impl Pair {
-    /// The policies that the successor gets.
+    /// Returns the policies that the successor lacks, and will receive.
     pub fn missing(&self) -> Vec<Policy> {
         let own = Policy::all_of(&self.new.policies);
         let old = Policy::all_of(&self.old.policies).into_iter();
         old.filter(|(name, _)| own.iter().all(|own| own.0 != *name)).map(|(_, policy)| policy).collect()
     }
 
-    /// Lets the versions of the old directory keep their ids. That needs an admin of the cluster.
+    /// Copies the history of the versioning policy to the successor, so that the old directory's versions
+    /// keep their ids. Requires a cluster admin.
     async fn give_past_of_versioning(&self, client: &Client) -> Result<()> {
         let Some(old) = pb::Versioning::of(&self.old.policies) else { return Ok(()) };
         let directory = self.new.directory;
@@ -82,13 +87,13 @@ impl Pair {
         client.change(directory, Op::SetRetention(op)).await
     }
 
-    /// The same, as the registry records them.
+    /// Returns the policies that the successor lacks, as the bit set that the registry records.
     pub fn missing_bits(&self) -> pb::CopiedPolicies {
         let bits = |of: &Settings| Policy::with_bits(&of.policies).iter().map(|(bit, _)| bit).sum::<u32>();
         pb::CopiedPolicies { directory: self.new.directory.0, policies: bits(&self.old) & !bits(&self.new) }
     }
 
-    /// The policies for which the successor has another value of its own.
+    /// Returns the old policies for which the successor has its own, different value.
     pub fn overridden(&self) -> Vec<(&'static str, Policy)> {
         let own = Policy::all_of(&self.new.policies);
         let mut old = Policy::all_of(&self.old.policies);
@@ -98,7 +103,7 @@ impl Pair {
 }
 
 impl Handover {
-    /// Reads both trees, and changes nothing.
+    /// Plans a handover by reading both trees, without changing anything.
     pub fn plan(client: &Client, request: pb::Handover) -> BoxFuture<'_, Result<Handover>> {
         Box::pin(async move {
             let old = request.old.clone().unwrap_or_default();
@@ -137,24 +142,24 @@ impl Handover {
         !self.request.renamed_to.is_empty()
     }
 
-    /// Whether the versions of the old directory stay at their keys.
+    /// Returns whether the versions of the old directory stay at their keys.
     pub(super) fn keeps_versions(&self, pair: &Pair) -> bool {
         !self.is_move()
             && self.client.shared.map().has_level_drives
             && pb::Versioning::of(&pair.old.policies).is_some()
     }
 
-    /// The path of a directory of the old tree, for messages.
+    /// Returns the path of a directory in the old tree, for messages.
     pub(super) fn what(&self, below: &[u8]) -> String {
         String::from_utf8_lossy(&[&self.request.path[..], below].concat()).into_owned()
     }
 
-    /// The kinds of settings that go to successors.
+    /// Returns the kinds of settings that are transferred to successors.
     pub(crate) fn kinds(&self) -> BTreeSet<Setting> {
         self.pairs.iter().flat_map(|pair| pair.old.kinds()).collect()
     }
 
-    /// The settings that do not stay at their paths.
+    /// Returns the settings that will not stay at their paths.
     pub(crate) fn dropped(&self) -> Vec<DroppedPolicy> {
         let mut dropped = self.denied.clone();
         let mut add = |old: &Settings, policy, reason: &str| {
@@ -166,7 +171,7 @@ impl Handover {
                 add(&pair.old, name, "the new directory has its own");
             }
         }
-        // The gateway makes its directory for uploads again.
+        // Skip the S3 gateway's upload directory, which the gateway recreates.
         for old in self.unpaired.iter().filter(|old| !old.path.ends_with(UPLOADS.as_bytes())) {
             let is_too_long = old.path.len() >= PATH_BYTES_MAX;
             let reason =
@@ -183,7 +188,8 @@ impl Handover {
                     | Setting::ShareLinks => {
                         add(old, setting.name(), reason);
                     }
-                    // The first two were named above. Snapshots outlive their directory, and a mount waits for its path.
+                    // Quotas and policies were reported above. Snapshots outlive their directory, and a mount
+                    // waits for its path to reappear.
                     Setting::Quota | Setting::Policies | Setting::Snapshots | Setting::Mount => {}
                 }
             }
@@ -191,7 +197,8 @@ impl Handover {
         dropped
     }
 
-    /// The areas that parts of the new tree must be marked with, and whether the top of each had the mark before.
+    /// Returns the areas with which parts of the new tree must be marked, and for each, whether its top
+    /// directory already had the mark.
     pub fn areas(&self) -> Vec<(pb::Area, bool)> {
         let area = |Pair { old, new }: &Pair| {
             let number = old.registered.area;
@@ -203,7 +210,7 @@ impl Handover {
         self.pairs.iter().filter(|pair| pair.old.has(Setting::Grants)).map(area).collect()
     }
 
-    /// Copies the settings that shards have.
+    /// Copies the settings that are stored on shards.
     pub fn copy(&mut self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             for pair in &self.pairs {
@@ -228,7 +235,8 @@ impl Handover {
         })
     }
 
-    /// Protects the successors from removal, and their history from a shorter retention that was copied. Needs the cluster secret.
+    /// Protects the successors from removal, and their history from a shorter retention that was copied.
+    /// Requires the cluster secret.
     pub fn protect(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             for pair in &self.pairs {
@@ -241,7 +249,7 @@ impl Handover {
         })
     }
 
-    /// Takes back what [`Handover::copy`] has done, so that a writer can remove the new tree.
+    /// Reverts [`Handover::copy`], so that a writer can remove the new tree.
     pub fn undo(&mut self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             // Another call may have published the same tree.
@@ -260,7 +268,8 @@ impl Handover {
         })
     }
 
-    /// Takes back what was copied before this plan was made. The switch must not have been made.
+    /// Removes the settings that earlier attempts copied before this plan was made. Must not be called after
+    /// the switch.
     pub fn undo_earlier_tries(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             let client = &self.client;
@@ -306,7 +315,7 @@ impl Handover {
         })
     }
 
-    /// Whether the names show that the switch was made.
+    /// Returns whether the directory entries show that the switch has happened.
     pub fn is_switched(&self) -> BoxFuture<'_, Result<bool>> {
         Box::pin(async move {
             let Handover { client, old, new, .. } = self;
@@ -318,10 +327,11 @@ impl Handover {
         })
     }
 
-    /// Ends the handover after the switch. Needs the cluster secret.
+    /// Completes the handover after the switch. Requires the cluster secret.
     pub fn finish(&mut self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            // These come first: after the rest, a new plan would not find their directories.
+            // Record the successors first, because after the remaining steps a new plan would not find these
+            // directories.
             let mut successors = Vec::new();
             for pair in &self.pairs {
                 let old = pair.old.directory.0;
@@ -360,7 +370,8 @@ pub(super) async fn leads_to(client: &Client, directory: u64, name: &[u8], inode
     Ok(found.is_some_and(|found| found.inode.0 == inode))
 }
 
-/// The directory at `path` below `top`. This follows no link, because a link may lead out of the tree.
+/// Returns the settings of the directory at `path` below `top`. Symbolic links are not followed, because they
+/// may lead out of the tree.
 async fn successor(client: &Client, top: InodeId, path: &[u8]) -> Result<Settings> {
     let mut here = top;
     for name in path.split(|&byte| byte == b'/').skip(1) {

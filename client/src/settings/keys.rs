@@ -1,7 +1,8 @@
-//! Moves the keys of a directory to its successor.
+//! Moves the keys (key-value entries) of a directory to its successor.
 //!
-//! They are copied before the names change, so that none is ever missing at the path. Afterwards the changes in between follow. Of two keys
-//! with one name, the one that was put last stays. The copy of a held key outlasts its holder, who loses the key.
+//! The keys are copied before the names are switched, so that no key is ever missing at the path. Changes
+//! made in between are applied afterwards. If two keys have the same name, the one that was put last wins.
+//! The copy of a held key outlives its holder, which loses the key.
 
 use std::collections::BTreeMap;
 
@@ -40,7 +41,8 @@ impl KeyMove {
         Ok(())
     }
 
-    /// Takes the keys out of the old directory, where they would count against the limit of its shard until it is purged.
+    /// Applies changes made since the copy, and removes the keys from the old directory, where they would
+    /// count against its shard's limit until it is purged.
     pub async fn finish(&mut self) -> Result<()> {
         for key in if_found(self.old.keys().await)?.unwrap_or_default() {
             let outdated = match self.copied.remove(&key.name) {
@@ -55,7 +57,7 @@ impl KeyMove {
             }
             unless_changed(self.old.key(&key.name)?.if_number(key.number).remove().await)?;
         }
-        // The originals of the others were removed meanwhile.
+        // The remaining copies belong to originals that were removed in the meantime.
         self.remove_copies().await
     }
 
@@ -66,7 +68,8 @@ impl KeyMove {
         Ok(())
     }
 
-    /// Removes the copies that another process has made: the keys that were put after `since`, and equal their originals.
+    /// Removes the copies that another process has made, which are the keys that were put after `since` and
+    /// equal their originals.
     pub async fn remove_copies_since(&self, since: Time) -> Result<()> {
         for key in self.old.keys().await? {
             let copy = self.new.key(&key.name)?.get().await?;
@@ -77,7 +80,8 @@ impl KeyMove {
         Ok(())
     }
 
-    /// Returns the number of the copy. `None`: the key in the new directory does not have the `expected` number.
+    /// Copies `key` to the new directory, and returns the copy's number. Returns `None` if the key there does
+    /// not have the `expected` number.
     async fn put(&self, key: &KeyValue, expected: u64) -> Result<Option<u64>> {
         let mut copy = self.new.key(&key.name)?.if_number(expected);
         if let Some(lifetime) = key.lifetime {

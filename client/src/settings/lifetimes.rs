@@ -1,4 +1,5 @@
-//! The policies that say how long files and their versions last: `versioning`, `noncurrent`, `expire` and `object-lock`.
+//! The policies that control how long files and their versions last: `versioning`, `noncurrent`, `expire` and
+//! `object-lock`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,12 +13,12 @@ use eggs_proto::{InodeId, pb};
 use crate::Client;
 use crate::error::{ClientError, Result};
 
-/// The argument of [`Client::set_lifetimes`]. Policies that it does not name stay as they are.
+/// The argument of [`Client::set_lifetimes`]. Policies that it does not mention stay unchanged.
 #[derive(Debug, Clone, Default, PartialEq)]
 #[must_use]
 pub struct LifetimeChange {
     versioning: VersioningChange,
-    /// In nanoseconds. `None` unsets the word.
+    /// The new value of each policy, in nanoseconds. `None` unsets the policy.
     words: BTreeMap<Lifetime, Option<u64>>,
     at_once: bool,
 }
@@ -31,19 +32,20 @@ impl LifetimeChange {
         LifetimeChange { versioning, ..self }
     }
 
-    /// [`Duration::MAX`] is `noncurrent=all` or `expire=never`. Zero is `object-lock=on`. An object lock also turns versioning on.
+    /// Sets a lifetime policy. [`Duration::MAX`] means `noncurrent=all` or `expire=never`, and zero means
+    /// `object-lock=on`. An object lock also turns versioning on.
     pub fn set(mut self, word: Lifetime, time: Duration) -> LifetimeChange {
         self.words.insert(word, Some(u64::try_from(time.as_nanos()).unwrap_or(ALL_TIME)));
         self
     }
 
-    /// The directory inherits the word again.
+    /// Unsets a lifetime policy, so that the directory inherits it again.
     pub fn unset(mut self, word: Lifetime) -> LifetimeChange {
         self.words.insert(word, None);
         self
     }
 
-    /// A policy that keeps less than before takes effect at once, instead of a day later.
+    /// Makes a policy that keeps less than before take effect immediately, instead of a day later.
     pub fn at_once(self, at_once: bool) -> LifetimeChange {
         LifetimeChange { at_once, ..self }
     }
@@ -64,11 +66,12 @@ impl LifetimeChange {
 }
 
 impl Client {
-    /// Changes `versioning`, `noncurrent`, `expire` and `object-lock` of a directory in one step. Needs an admin of the directory.
+    /// Changes `versioning`, `noncurrent`, `expire` and `object-lock` of a directory in one step. Requires an
+    /// admin of the directory.
     pub async fn set_lifetimes(&self, path: impl AsRef<[u8]>, change: &LifetimeChange) -> Result<()> {
         let what = String::from_utf8_lossy(path.as_ref()).into_owned();
         let directory = self.directory(path).await?;
-        // The shard sees only the directory's own policy.
+        // Check for an inherited `object-lock` here, because the shard sees only the directory's own policy.
         let has_object_lock = Lifetime::ObjectLock.in_policies(directory.policies()).is_some();
         let names_object_lock = change.words.contains_key(&Lifetime::ObjectLock);
         if change.versioning == VersioningChange::Suspend && has_object_lock && !names_object_lock {
@@ -80,7 +83,7 @@ impl Client {
         self.set_lifetimes_inode(directory.inode(), change).await.map_err(|error| error.on(what))
     }
 
-    /// As [`Client::set_lifetimes`], but it does not look for an inherited `object-lock`.
+    /// Like [`Client::set_lifetimes`], but does not check for an inherited `object-lock`.
     pub async fn set_lifetimes_inode(&self, directory: InodeId, change: &LifetimeChange) -> Result<()> {
         let op = change.to_wire(directory);
         let set = op.set.unwrap_or_default();

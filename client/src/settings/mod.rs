@@ -1,8 +1,10 @@
-//! What is set on a directory, and its one life (ADR 0058). [`Setting`](eggs_proto::settings::Setting) is the list.
+//! Directory settings and their common lifecycle (ADR 0058). [`Setting`](eggs_proto::settings::Setting) lists
+//! them.
 //!
-//! A setting belongs to the inode of its directory, so a move or an undelete needs nothing from here. `publish` and a move to another
-//! area put another inode in that place. Both make a [`handover`], which [`request`] runs here or leaves to the janitor. Code that removes
-//! directories of its own accord asks [`find`] first.
+//! A setting belongs to the inode of its directory, so a move or an undelete needs no special handling.
+//! `publish` and a move to another area put a different inode at the path. Both perform a [`handover`], which
+//! [`request`] runs in this client or delegates to the janitor. Code that removes directories on its own
+//! initiative consults [`find`] first.
 
 pub(crate) mod expiry;
 pub(crate) mod find;

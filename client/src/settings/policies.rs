@@ -1,4 +1,4 @@
-//! The quota and the policies of a directory, one by one.
+//! The quota and the policies of a directory, as individual values that can be set and unset.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::error::Result;
 use crate::totals::limits::Limits;
 use crate::types::{KeptPast, Policies, PolicyKind};
 
-/// One policy, as it is set.
+/// A single policy or quota that is set on a directory.
 #[derive(Debug, PartialEq)]
 pub(super) enum Policy {
     Layout(PolicyKind, Box<Policies>),
@@ -27,18 +27,19 @@ pub(super) enum Policy {
 }
 
 impl Policy {
-    /// Those that are set on a directory, by their names.
+    /// Returns the policies that are set on a directory, with their names.
     pub fn all_of(own: &Policies) -> Vec<(&'static str, Policy)> {
         Policy::table(own).into_iter().filter_map(|(name, policy)| Some((name, policy?))).collect()
     }
 
-    /// The same, by their bits in [`pb::CopiedPolicies`].
+    /// Returns the policies that are set on a directory, with their bits in [`pb::CopiedPolicies`].
     pub fn with_bits(own: &Policies) -> Vec<(u32, Policy)> {
         let numbered = Policy::table(own).into_iter().enumerate();
         numbered.filter_map(|(index, (_, policy))| Some((1 << index, policy?))).collect()
     }
 
-    /// No pattern here has a wildcard, so a new policy cannot be forgotten. It goes last, because the positions are stored.
+    /// Lists every kind of policy with its value in `own`. The patterns have no wildcards, so a new policy
+    /// cannot be forgotten. Add new policies at the end, because the positions are persisted.
     fn table(own: &Policies) -> [(&'static str, Option<Policy>); 17] {
         let Policies { span, block, stripe, snapshot: _, retention: _ } = own.clone();
         let pb::Retention { kept, share, tiers, quotas, versioning: _, before: _, defaults: _ } =
@@ -73,7 +74,7 @@ impl Policy {
             ("locked", locked.map(Policy::Locked)),
             lifetime(Lifetime::Noncurrent, noncurrent_ns),
             lifetime(Lifetime::Expire, expire_ns),
-            // It must be unset before `versioning`.
+            // `object-lock` comes first because it must be unset before `versioning`.
             lifetime(Lifetime::ObjectLock, object_lock_ns),
             ("versioning", versioning.map(Policy::Versioning)),
         ]
@@ -83,12 +84,12 @@ impl Policy {
         matches!(self, Policy::Quota(_))
     }
 
-    /// Whether the admin of its directory may set it, and a writer may not.
+    /// Returns whether the policy can be set by an admin of its directory, but not by a writer.
     pub fn is_of_admin(&self) -> bool {
         !matches!(self, Policy::Layout(..) | Policy::Tiers(_) | Policy::Quota(_))
     }
 
-    /// Adds to `policies` what decides who may end this one.
+    /// Adds the parts of this policy that determine who may end it to `policies`.
     pub fn add_to(&self, policies: &mut Policies) {
         match *self {
             Policy::Kept(_, kept) => policies.retention.get_or_insert_default().kept = Some(kept.to_wire()),
@@ -119,7 +120,8 @@ impl Policy {
                 let op = pb::SetTiers { directory: directory.0, set: Some(*tiers), unset: None };
                 client.change(directory, Op::SetTiers(op)).await
             }
-            // Otherwise a writer could end the history of any tree, by publishing it over a directory with a limit.
+            // Apply the limit only from now on. Otherwise a writer could destroy the history of any tree by
+            // publishing it over a directory with a limit.
             Policy::Quota(limits) => client.set_limits_since(directory, *limits, client.now()).await,
             Policy::Lifetime(word, ns) => {
                 let change = LifetimeChange::new().set(*word, Duration::from_nanos(*ns));

@@ -1,7 +1,8 @@
-//! Who makes a handover.
+//! Decides whether the client or the janitor performs a handover.
 //!
-//! A client makes it itself if all is done with the switch, and if it may set what it copies. Otherwise it files a request with the
-//! registry, and the janitor makes it. Then the user needs no right to the settings, and may be killed at any time.
+//! The client performs the handover itself if nothing remains to be done after the switch, and if it may set
+//! everything that it copies. Otherwise it files a request with the registry, and the janitor performs the
+//! handover. In that case the user needs no rights to the settings, and the client may be killed at any time.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -24,20 +25,21 @@ use crate::names::locked_keys::{check_may_replace, has_object_lock, refusal};
 use crate::names::path::Path;
 use crate::types::{Replace, Resolved};
 
-/// The pause between two looks at a request.
+/// Interval at which the state of a request is polled.
 const POLL: Duration = Duration::from_millis(100);
-/// A janitor that starts, or a new leader of the registry, is known within this time.
+/// Time within which a starting janitor, or a new leader of the registry, becomes known.
 const JANITOR_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long a client that does not need the janitor waits for a missing one, and for a busy one.
+/// How long a client that can do without the janitor waits for an absent janitor. `PREFERRED_BUSY` is the
+/// limit for a busy janitor.
 const PREFERRED_ABSENT: Duration = Duration::from_secs(2);
 const PREFERRED_BUSY: Duration = Duration::from_secs(60);
-/// Marking a large tree as an area takes long.
+/// Maximum time to wait for a handover. Marking a large tree as an area takes a long time.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(1800);
 
 const WITHOUT_JANITOR: &str = "while no janitor works";
 const UNTIL_UPGRADED: &str = "until all hosts have the new version";
 
-/// The refusals that keep their kind on the way from the janitor to the user.
+/// The errors that keep their kind when they are passed from the janitor to the user.
 const REFUSALS: [(Refusal, ShardError); 7] = [
     (Refusal::NotFound, ShardError::NotFound),
     (Refusal::Exists, ShardError::Exists),
@@ -52,14 +54,14 @@ const REFUSALS: [(Refusal, ShardError); 7] = [
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Janitor {
     Unneeded,
-    /// Without it, all settings still hold at their paths.
+    /// The janitor is used if available. Without it, all settings still apply at their paths.
     Preferred,
     Needed,
 }
 
 impl Handover {
     fn janitor(&self) -> Janitor {
-        // Writers may remove a directory that has a successor, and only the janitor takes that mark off.
+        // Writers may remove a directory that has a successor, and only the janitor can clear that mark.
         let has_stale_mark = self.pairs.iter().any(|pair| pair.new.has_successor);
         if self.is_changing || has_stale_mark {
             return Janitor::Needed;
@@ -75,9 +77,9 @@ impl Handover {
         match setting {
             Setting::Quota | Setting::Policies if self.role_in(&[]) >= Role::Admin => Janitor::Unneeded,
             Setting::Policies if !is_of_admin => Janitor::Unneeded,
-            // The admin of an area may set all but `daily`, `weekly` and `locked`.
+            // The admin of an area may set all policies except `daily`, `weekly` and `locked`.
             Setting::Policies if is_admin_of_both && !self.keeps_versions(pair) => Janitor::Preferred,
-            // Snapshots and mounts are found by their paths, too, but a move changes those.
+            // Snapshots and mounts can also be found by path, but a move changes the path.
             Setting::Snapshots | Setting::Mount if self.is_move() => Janitor::Needed,
             Setting::Snapshots | Setting::Mount | Setting::Keys | Setting::ShareLinks => Janitor::Preferred,
             Setting::Quota
@@ -93,7 +95,8 @@ impl Handover {
         ClientError::refused(Refusal::Other, reason, self.what(b""))
     }
 
-    /// Refuses a `publish` over a tree that has `object-lock` anywhere. A move of it is a copy, which would leave the locks behind.
+    /// Rejects a `publish` over a tree that has `object-lock` anywhere. A move of such a tree is checked too,
+    /// because it is a copy that would leave the locks behind.
     pub(crate) async fn check_object_locks(&self) -> Result<()> {
         let Some(pair) = self.pairs.iter().find(|pair| has_object_lock(&pair.old.policies)) else {
             return Ok(());
@@ -109,7 +112,8 @@ impl Handover {
         }
     }
 
-    /// Makes the handover, or has it made. `switch` does what [`Handover::switch`] does, with the caller's paths in its errors.
+    /// Performs the handover, or has the janitor perform it. `switch` is equivalent to [`Handover::switch`],
+    /// but uses the caller's paths in its errors.
     pub(crate) async fn run(&mut self, switch: BoxFuture<'_, Result<()>>) -> Result<()> {
         let has_handovers = self.client.has_handovers().await?;
         if !has_handovers && !self.is_move() {
@@ -137,7 +141,7 @@ impl Handover {
             Ok(()) => self.finish_keys().await,
             Err(error) => {
                 if error.refusal().is_some_and(|refusal| refusal != Refusal::Busy) {
-                    // The first failure says more.
+                    // Ignore a failure of the undo, because the first error is more informative.
                     let _ = self.undo().await;
                 }
                 Err(error)
@@ -145,12 +149,14 @@ impl Handover {
         }
     }
 
-    /// The requests that are not done, the oldest first. Needs the cluster secret, as the reports do.
+    /// Returns the unfinished requests, oldest first. Like the reporting methods, this requires the cluster
+    /// secret.
     pub async fn unfinished(client: &Client) -> Result<Vec<pb::Handover>> {
         Ok(client.shared.ask_registry(pb::ListHandovers::default()).await?.handovers)
     }
 
-    /// Records that the request has passed its checks, and which policies will be copied. `NotFound`: it was withdrawn.
+    /// Records that the request has passed its checks, and which policies will be copied. Fails with
+    /// `NotFound` if the request was withdrawn.
     pub async fn report_running(&self) -> Result<()> {
         let mut copied = self.pairs.iter().map(Pair::missing_bits).collect::<Vec<_>>();
         copied.retain(|copied| copied.policies != 0);
@@ -169,13 +175,14 @@ impl Handover {
 }
 
 impl<'a> Internal<'a> {
-    /// Refuses before anything is copied, if a copy of this directory could not get its settings in the directory `into`.
+    /// Checks, before anything is copied, that a copy of the directory `original` in the directory `into`
+    /// could receive the original's settings.
     pub fn check_handover(self, original: &'a [u8], into: Option<InodeId>) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let client = self.0;
             let path = Path::parse(original)?;
             let found = client.at(Time::ZERO).lookup(original).await?;
-            // The tree itself stands for its copy.
+            // The copy does not exist yet, so the original tree stands in for it.
             let mut request = client.handover_request((&path, &found), (&path, &found));
             request.renamed_to = path.names.last().cloned().unwrap_or_default();
             let mut handover = Handover::plan(client, request).await?;
@@ -204,7 +211,7 @@ impl Client {
         let began = Instant::now();
         while began.elapsed() < JANITOR_TIMEOUT {
             let asked = pb::ListHandovers { id: NO_HANDOVER, ..Default::default() };
-            // A registry of 0.4.0 does not know this question.
+            // A registry running 0.4.0 does not support this query.
             if if_found(self.shared.ask_registry(asked).await)?.is_none_or(|list| list.has_janitor) {
                 return Ok(true);
             }
@@ -213,8 +220,8 @@ impl Client {
         Ok(false)
     }
 
-    /// Renames `copy`, which is a copy of the directory `original`, to `to` in the same directory, and hands the settings in the original
-    /// over to it. Returns their kinds.
+    /// Renames `copy`, which is a copy of the directory `original`, to `to` in the same directory, and
+    /// transfers the original's settings to it. Returns the kinds of settings that were transferred.
     #[doc(hidden)]
     pub fn hand_over_to_copy<'a>(
         &'a self,
@@ -235,7 +242,7 @@ impl Client {
         })
     }
 
-    /// The request to exchange two directories, with this client's rights as it knows them.
+    /// Builds the request to exchange two directories, using this client's cached rights.
     pub(crate) fn handover_request(&self, old: (&Path, &Resolved), new: (&Path, &Resolved)) -> pb::Handover {
         let named = |(path, found): (&Path, &Resolved)| pb::NamedDirectory {
             parent: found.directory.0,
@@ -250,7 +257,7 @@ impl Client {
         pb::Handover { old: Some(named(old)), new: Some(named(new)), path, grants, ..Default::default() }
     }
 
-    /// Refuses while a handover of this tree is not finished. The janitor still needs the old tree then.
+    /// Fails while a handover of this tree is in progress, because the janitor still needs the old tree.
     pub(crate) async fn check_handed_over(&self, top: &Resolved, what: &str) -> Result<()> {
         let find = pb::FindSettings { directories: vec![top.inode.0] };
         if self.has_handovers().await? && self.shared.ask_registry(find).await?.is_changing {
@@ -260,13 +267,13 @@ impl Client {
         Ok(())
     }
 
-    /// Returns the handover that the change is about, if there is one.
+    /// Sends a change to the registry, and returns the affected handover, if there is one.
     pub(super) async fn change_handover(&self, change: Change) -> Result<pb::Handover> {
         let mut reply = self.shared.ask_registry(pb::ChangeHandover { change: Some(change) }).await?;
         Ok(reply.handovers.pop().unwrap_or_default())
     }
 
-    /// Files a request, and waits for its result. Returns false if no janitor has taken it up.
+    /// Files a request, and waits for its result. Returns false if no janitor has picked it up.
     async fn ask_janitor(&self, request: pb::Handover, janitor: Janitor) -> Result<bool> {
         let id = self.change_handover(Change::Add(request)).await?.id;
         let began = Instant::now();

@@ -1,4 +1,5 @@
-//! What a user may have done by a handover. The janitor has the cluster secret, so these checks stand in for those of the servers (SE-2).
+//! Authorization checks for handovers. The janitor has the cluster secret, so these checks replace the
+//! servers' own checks (SE-2).
 
 use eggs_proto::access::{Caller, Role, granted};
 use eggs_proto::retention::{self, ALL_TIME, Word};
@@ -15,8 +16,8 @@ use crate::internal::Internal;
 use crate::types::Policies;
 
 impl Handover {
-    /// Refuses a request whose names are not the user's to change, or do not lead to two separate trees. Nothing else of it can be believed
-    /// before.
+    /// Rejects a request if the user may not change its names, or if the names do not point to two separate
+    /// trees. No other part of the request can be trusted before this check.
     pub fn check_request<'a>(client: &'a Client, request: &'a pb::Handover) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let what = String::from_utf8_lossy(&request.path);
@@ -52,7 +53,8 @@ impl Handover {
         })
     }
 
-    /// Refuses a plan that would end what the user may not end, exceed a quota, or give the user more rights.
+    /// Rejects a plan that would end settings that the user may not end, exceed a quota, or give the user
+    /// more rights.
     pub fn check(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             self.check_object_locks().await?;
@@ -92,7 +94,8 @@ impl Handover {
         })
     }
 
-    /// Refuses to bring what only admins end from where the user is no admin to where it is one.
+    /// Rejects moving settings that only admins may end from a place where the user is not an admin to a
+    /// place where the user is.
     fn check_stays_protected(&self, Pair { old, new }: &Pair) -> Result<()> {
         if self.role_in(&old.areas) >= Role::Admin || self.role_in(&new.areas) < Role::Admin {
             return Ok(());
@@ -105,7 +108,8 @@ impl Handover {
         Ok(())
     }
 
-    /// Until all hosts are upgraded, no janitor sets retention and `share` for a user who may not. They are dropped, as by 0.3.0.
+    /// Drops the retention and `share` policies that the user may not set, as 0.3.0 did. Until all hosts are
+    /// upgraded, the janitor cannot set them on the user's behalf.
     pub(super) fn drop_denied(&mut self) {
         let pb::Handover { grants, path, .. } = &self.request;
         for old in self.pairs.iter_mut().map(|pair| &mut pair.old).chain(&mut self.unpaired) {
@@ -134,7 +138,7 @@ impl Handover {
         } else if new.has(Setting::Grants) {
             refused(Refusal::Other, "it has grants, and so has the new directory; revoke those of one first")
         } else if self.role_in(&[old.registered.area]) > self.role_in(&new.areas) {
-            // The user could then purge any tree that it may only write.
+            // The user could otherwise purge any tree to which they only have write access.
             refused(
                 Refusal::PermissionDenied,
                 "permission denied: its grants would make you an admin of the new tree",
@@ -144,8 +148,9 @@ impl Handover {
         }
     }
 
-    /// Until when a successor keeps the retention of the place that it came from, as a moved directory does. Otherwise a writer could end
-    /// the history of any tree, by publishing it over a directory that keeps none. 0: no longer than after any change of a policy.
+    /// Returns until when a successor keeps the retention of its former location, as a moved directory does.
+    /// Otherwise a writer could destroy the history of any tree by publishing it over a directory that keeps
+    /// none. A result of 0 means only the usual delay after a policy change.
     pub(super) async fn former_retention_until(&self, Pair { old, new }: &Pair) -> Result<u64> {
         let kept =
             |policies: &Policies| retention::own(policies).and_then(|own| own.kept).unwrap_or_default();

@@ -1,6 +1,8 @@
-//! Exact totals at the cost of the last few seconds' changes: the stored ones, corrected where the janitor has not come yet.
+//! Computes exact totals by correcting the stored totals for changes that the janitor has not propagated yet.
+//! The cost is proportional to the last few seconds' changes.
 //!
-//! The corrections need every shard. Without them, a census reads every directory, or gives the stored totals with their age.
+//! The corrections need every shard. Without them, a census reads every directory, or returns the stored
+//! totals with their age.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::time::Duration;
@@ -23,60 +25,66 @@ use crate::Client;
 use crate::error::{Result, if_found};
 use crate::names::changed::Gathered;
 
-/// How long [`Client::patient_census`] tries, and its pause between tries. A shard that stays away must not stop its caller for good.
+/// How long [`Client::patient_census`] keeps retrying, at intervals of `TRY_EVERY`. A shard that stays
+/// offline must not block the caller forever.
 const TRIES_FOR: Duration = Duration::from_secs(60);
 const TRY_EVERY: Duration = Duration::from_secs(5);
 
-/// Answers how much is below directories, and where something has changed. Its answers include every change that was acknowledged before
-/// it was taken ([`Client::census`]). Later ones may be missing, so take a new one for each question.
+/// Answers queries about the usage below directories, and about where something has changed. The answers
+/// include every change that was acknowledged before the census was taken ([`Client::census`]). Later changes
+/// may be missing, so take a new census for each query.
 ///
-/// Directories that an earlier version has filled are listed, until the janitor has counted them.
+/// Directories that were filled by an earlier version are listed instead, until the janitor has counted them.
 #[derive(Debug)]
 pub struct Census {
     pub(super) client: Client,
     freshness: Freshness,
-    /// Of the directories whose stored totals were not believed.
+    /// The computed totals of directories whose stored totals were not trusted.
     sums: Mutex<HashMap<InodeId, Totals>>,
-    /// How long an exact answer may take. `None`: any time.
+    /// How long an exact answer may take, or `None` for no limit.
     patience: Option<Duration>,
-    /// Set once an exact answer has taken too long: up to when the stored totals have all changes.
+    /// The time up to which the stored totals include all changes. Set once an exact answer has taken too
+    /// long.
     current_to: OnceCell<Time>,
 }
 
-/// Where a directory has changed since an instant. It may name too much, but never too little.
+/// The parts of a directory that have changed since an instant. There may be false positives, but no change
+/// is missed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Changes {
-    /// One of its own names has changed, or its attributes, or those of one of its files.
+    /// Whether the directory's own names or attributes, or the attributes of one of its files, have changed.
     pub is_changed: bool,
-    /// The directories in it now, also deleted ones, in the order of their names.
+    /// The directory's subdirectories, including deleted ones, sorted by name.
     pub directories: Vec<ChildChanges>,
-    /// It may have an index of its names.
+    /// Whether the directory is large enough that it may have an index of its names.
     is_large: bool,
 }
 
-/// A directory in another one.
+/// The change status of a subdirectory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ChildChanges {
     pub name: Bytes,
     pub inode: InodeId,
     pub is_deleted: bool,
-    /// It has got this name since the instant.
+    /// Whether the subdirectory got this name after the instant.
     pub is_new: bool,
-    /// Something in it or below it has changed.
+    /// Whether anything in or below the subdirectory has changed.
     pub has_changes: bool,
 }
 
 /// # Totals
 impl Client {
-    /// Prepares questions about totals. This asks each host once, however large the tree is.
+    /// Takes a census for queries about totals. This sends one request to each host, however large the tree
+    /// is.
     pub fn census(&self) -> BoxFuture<'_, Result<Census>> {
         self.census_after(Time::ZERO)
     }
 
-    /// As [`Client::census`], but it does not read the whole tree when a shard is slow or away, or when very much has changed. Once this call
-    /// or an answer has taken longer than `patience`, all answers are the [stored totals](Usage::is_stored). With no patience, they always are.
+    /// Like [`Client::census`], but avoids reading the whole tree when a shard is slow or offline, or when a
+    /// great deal has changed. Once this call or an answer has taken longer than `patience`, all answers are
+    /// the [stored totals](Usage::is_stored). If `patience` is zero, they always are.
     pub fn census_within(&self, patience: Duration) -> BoxFuture<'_, Result<Census>> {
         Box::pin(async move {
             if !self.has_totals().await? {
@@ -87,7 +95,7 @@ impl Client {
                 found = stored::unless_slow(patience, stale::find(self, Time::ZERO)).await?;
             }
             if let Some(Freshness::AllBut(stale)) = found {
-                // What is not counted yet has no stored totals.
+                // Directories that are not counted yet have no stored totals to fall back on.
                 let patience = (!stale.is_counting()).then_some(patience);
                 return Ok(Census::new(self, Freshness::AllBut(stale), patience));
             }
@@ -97,7 +105,8 @@ impl Client {
         })
     }
 
-    /// As [`Client::census_after`], for work in the background. It waits a while for slow shards before it resorts to reading whole trees.
+    /// Like [`Client::census_after`], but for background work. It waits a while for slow shards before it
+    /// resorts to reading whole trees.
     #[doc(hidden)]
     pub fn patient_census(&self, at: Time) -> BoxFuture<'_, Result<Census>> {
         Box::pin(async move {
@@ -112,7 +121,8 @@ impl Client {
         })
     }
 
-    /// Those of these directories whose stored totals have no living file. What is below their subdirectories may be seconds old.
+    /// Returns the subset of `directories` whose stored totals contain no living file. The totals of their
+    /// subdirectories may be a few seconds old.
     #[doc(hidden)]
     pub fn counted_without_files(&self, directories: Vec<InodeId>) -> BoxFuture<'_, Result<Vec<InodeId>>> {
         Box::pin(async move {
@@ -122,8 +132,9 @@ impl Client {
         })
     }
 
-    /// The last change in or below a directory that its stored totals have. Those of its subdirectories may be seconds old. `None`: the
-    /// directory has no totals yet.
+    /// Returns the time of the last change in or below a directory, according to its stored totals. The
+    /// totals of its subdirectories may be a few seconds old. Returns `None` if the directory has no totals
+    /// yet.
     #[doc(hidden)]
     pub fn stored_changed_at(&self, directory: InodeId) -> BoxFuture<'_, Result<Option<Time>>> {
         Box::pin(async move {
@@ -140,7 +151,8 @@ impl Client {
         Ok(self.shared.map().has_level_placeholders || self.cluster_map().await?.level >= LEVEL_TOTALS)
     }
 
-    /// As [`Client::census`], and also includes every change up to an instant of the past, acknowledged or not.
+    /// Like [`Client::census`], but also includes every change up to the past instant `at`, acknowledged or
+    /// not.
     pub fn census_after(&self, at: Time) -> BoxFuture<'_, Result<Census>> {
         Box::pin(async move {
             let has_totals = self.has_totals().await?;
@@ -151,7 +163,7 @@ impl Client {
 }
 
 impl Census {
-    /// The usual patience for [`Client::census_within`]. An election takes less.
+    /// The usual timeout for [`Client::census_within`], which is longer than a leader election.
     pub const PATIENCE: Duration = Duration::from_secs(3);
 
     fn new(client: &Client, freshness: Freshness, patience: Option<Duration>) -> Census {
@@ -164,12 +176,13 @@ impl Census {
         }
     }
 
-    /// Reads every directory, and needs no shard outside the tree. The cluster must have totals.
+    /// Creates a census that reads every directory, and needs no shard outside the tree. The cluster must
+    /// support totals.
     pub(super) fn by_reading(client: &Client) -> Census {
         Census::new(client, Freshness::Own, None)
     }
 
-    /// What is in a directory, living or deleted, and below it.
+    /// Returns the usage in and below a directory, which may be living or deleted.
     pub fn usage(&self, directory: InodeId) -> BoxFuture<'_, Result<Usage>> {
         Box::pin(async move {
             if let Some(usage) = self.in_time(self.exact_usage(directory)).await? {
@@ -182,7 +195,7 @@ impl Census {
         })
     }
 
-    /// The same of each directory in a directory, in the order of their names. This reads no entries of files.
+    /// Returns the usage of each subdirectory, sorted by name. This does not read the entries of files.
     pub fn children(&self, directory: InodeId) -> BoxFuture<'_, Result<Vec<ChildUsage>>> {
         Box::pin(async move {
             if let Some(children) = self.in_time(self.exact_children(directory)).await? {
@@ -195,7 +208,8 @@ impl Census {
         })
     }
 
-    /// `None`: the stored totals must do.
+    /// Awaits the exact answer within the time limit. Returns `None` if the caller must fall back to the
+    /// stored totals.
     async fn in_time<T>(&self, exact: BoxFuture<'_, Result<T>>) -> Result<Option<T>> {
         match self.patience {
             None => exact.await.map(Some),
@@ -240,7 +254,7 @@ impl Census {
         })
     }
 
-    /// What has changed in a directory after `since`. `None`: only its listings can tell.
+    /// Returns the changes in a directory after `since`, or `None` if they can only be found by listing it.
     pub fn changes(&self, directory: InodeId, since: Time) -> BoxFuture<'_, Result<Option<Changes>>> {
         Box::pin(async move {
             if !matches!(self.freshness, Freshness::AllBut(_)) {
@@ -262,8 +276,9 @@ impl Census {
         })
     }
 
-    /// The names of a directory at or below which something may have changed after `since`. `changes` is what [`Census::changes`] has
-    /// answered for the same. `None`: only a whole listing can tell, or that is cheap.
+    /// Returns the names in a directory at or below which something may have changed after `since`. `changes`
+    /// is the result of [`Census::changes`] for the same arguments. Returns `None` if a full listing is
+    /// required, or is cheap.
     #[doc(hidden)]
     pub fn changed_names<'a>(
         &'a self,
@@ -293,7 +308,7 @@ impl Census {
         }
     }
 
-    /// A level in which every child has its totals.
+    /// Reads one level of the tree, and fills in the totals of every child.
     async fn complete_level(&self, directory: InodeId) -> Result<Level> {
         let mut level = self.level(directory).await?;
         let unknown = level.directories.iter().filter(|child| child.totals.is_none());
@@ -305,12 +320,13 @@ impl Census {
         Ok(level)
     }
 
-    /// Finds the sums of directories, without recursion: it reads levels from the top down, and adds them from the bottom up.
+    /// Computes the totals of directories without recursion, by reading levels from the top down and summing
+    /// them from the bottom up.
     async fn add_up(&self, mut next: Vec<InodeId>) -> Result<()> {
         let mut read = Vec::new();
         let mut seen = HashSet::new();
         while !next.is_empty() {
-            // A directory that is moved meanwhile may be found twice.
+            // A directory that is moved concurrently may be found twice.
             next.retain(|inode| !self.sums.lock().contains_key(inode) && seen.insert(*inode));
             let levels = next.drain(..).map(|inode| async move { (inode, self.level(inode).await) });
             let mut levels = stream::iter(levels.collect::<Vec<_>>()).buffer_unordered(REQUESTS_IN_FLIGHT);

@@ -1,5 +1,5 @@
-//! What the registry reads as the keeper of quotas (ADR 0076). The senders of its questions have not checked them, so an inode that a
-//! shard refuses counts as one that is gone.
+//! Queries that the registry makes as the keeper of quotas (ADR 0076). Their arguments come unchecked from
+//! the requesters, so an inode that a shard rejects is treated as deleted.
 
 use eggs_proto::{InodeId, Time, pb, totals};
 use futures_util::future::BoxFuture;
@@ -28,7 +28,7 @@ fn unless_refused<T>(result: Result<T>) -> Result<Option<T>> {
 }
 
 impl Client {
-    /// The directory above a directory, and the latter's own quota.
+    /// Returns the parent of `directory`, and the quota that is set on `directory` itself.
     #[doc(hidden)]
     pub fn parent_and_quota(
         &self,
@@ -43,7 +43,7 @@ impl Client {
         })
     }
 
-    /// The quota of a directory and its exact usage, with every change up to `at`.
+    /// Returns the quota of a directory and its exact usage, including every change up to `at`.
     #[doc(hidden)]
     pub fn count_for_quota(
         &self,
@@ -63,7 +63,8 @@ impl Client {
         })
     }
 
-    /// What an inode and all below it add to a directory. One that is gone adds nothing.
+    /// Returns the usage that an inode and everything below it add to a directory. An inode that no longer
+    /// exists adds nothing.
     #[doc(hidden)]
     pub fn measure<'a>(&'a self, measure: &'a pb::Measure) -> BoxFuture<'a, Result<pb::Amount>> {
         Box::pin(async move {

@@ -1,4 +1,5 @@
-//! Reads one level of a tree: what a directory holds itself, and its children with their totals, as far as those can be believed.
+//! Reads one level of a tree: a directory's own contents, and its children with their totals where those can
+//! be trusted.
 
 use std::collections::HashMap;
 
@@ -13,10 +14,10 @@ use crate::types::ListOptions;
 
 #[derive(Debug, Default)]
 pub(super) struct Level {
-    /// Of all but `directories`.
+    /// The totals of everything except `directories`.
     pub rest: Totals,
     pub directories: Vec<Child>,
-    /// The last change of one of its own names or files.
+    /// The time of the last change to the directory's own names or files.
     pub changed_at: Time,
     pub quota: Option<pb::Quota>,
 }
@@ -27,11 +28,12 @@ pub(super) struct Child {
     pub inode: InodeId,
     pub since: Time,
     pub is_dead: bool,
-    /// `None`: its own level must be read.
+    /// The child's totals, or `None` if they must be computed by reading its own level.
     pub totals: Option<Totals>,
 }
 
-/// `None`: the directory is not counted, so only [`listed`] can tell.
+/// Reads a level from the stored totals. Returns `None` if the directory is not counted, in which case
+/// [`listed`] must be used.
 pub(super) async fn counted(
     client: &Client,
     freshness: &Freshness,
@@ -50,7 +52,8 @@ pub(super) async fn counted(
     let own = report.own.unwrap_or_default();
     let mut level =
         Level { rest: own, changed_at: Time(own.changed_at), quota: report.quota, ..Level::default() };
-    // One page is of one instant, so the rest of the sum is that of the files which it has left out.
+    // A single page is consistent as of one instant, so subtracting its children from the sum leaves the
+    // totals of the files that it omits.
     if !page.more {
         level.rest = report.totals.unwrap_or_default();
         for child in &page.children {
@@ -91,7 +94,7 @@ pub(super) async fn counted(
                 .add(&report.totals.unwrap_or_default().as_entry(inode, files.get(&inode) == Some(&true)));
         }
         if !page.more {
-            // An entry that a transaction has locked has no row. Only a listing finds it.
+            // An entry that is locked by a transaction has no row, so only a listing can find it.
             level.changed_at = if unseen.is_empty() { level.changed_at } else { Time::MAX };
             return Ok(Some(level));
         }

@@ -1,4 +1,5 @@
-//! All limits of a directory. [`Quota`](crate::Quota) has only the first two, and cannot grow.
+//! All limits of a directory. [`Quota`](crate::Quota) has only the limits on bytes and files, and cannot be
+//! extended with new fields.
 
 use eggs_proto::limits::LEVEL_NEEDS;
 use eggs_proto::pb::write_op::Op;
@@ -7,16 +8,17 @@ use eggs_proto::{InodeId, Time, pb};
 use crate::Client;
 use crate::error::{ClientError, Result};
 
-/// Limits a directory and all below it. `None` is no limit.
+/// Limits on a directory and everything below it. `None` means no limit.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Limits {
-    /// These two are those of a [`Quota`](crate::Quota).
+    /// Maximum number of bytes. This field and `files` are the same as in a [`Quota`](crate::Quota).
     pub bytes: Option<u64>,
     pub files: Option<u64>,
-    /// Of deleted files and old versions. Beyond it, the janitor permanently removes the oldest that no snapshot keeps, whatever `keep` says.
+    /// Maximum total size of deleted files and old versions. Above this limit, the janitor permanently
+    /// removes the oldest ones that no snapshot keeps, regardless of `keep`.
     pub history_bytes: Option<u64>,
-    /// The fewest parity blocks that writers may choose. Three copies count as 2.
+    /// Minimum number of parity blocks that writers may choose. Three copies count as 2.
     pub parity_min: Option<u32>,
 }
 
@@ -36,19 +38,20 @@ impl Limits {
 
 /// # Limits
 impl Client {
-    /// Replaces all limits of a directory. [`Usage::limits`](crate::Usage::limits) has the present ones.
+    /// Replaces all limits of a directory. [`Usage::limits`](crate::Usage::limits) reports the current
+    /// limits.
     pub async fn set_limits(&self, directory: InodeId, limits: Limits) -> Result<()> {
         self.set_limits_since(directory, limits, Time::ZERO).await
     }
 
-    /// As [`Client::set_limits`], but the limit on history spares what was made before `handed_at`.
+    /// Like [`Client::set_limits`], but the limit on history exempts everything created before `handed_at`.
     pub(crate) async fn set_limits_since(
         &self,
         directory: InodeId,
         limits: Limits,
         handed_at: Time,
     ) -> Result<()> {
-        // Hosts of earlier versions would ignore them.
+        // Hosts running earlier versions would ignore the limits on history and parity.
         let are_new = limits.history_bytes.is_some() || limits.parity_min.is_some();
         if are_new && !self.shared.map().has_level_needs && self.cluster_map().await?.level < LEVEL_NEEDS {
             let why = "limits on history and redundancy are available once all hosts are upgraded";

@@ -1,4 +1,4 @@
-//! How much is below a directory, where something has changed, and quotas (docs/internals/adr/0052).
+//! Totals (recursive usage) of directories, change detection, and quotas (docs/internals/adr/0052).
 
 pub(crate) mod census;
 mod keeper;

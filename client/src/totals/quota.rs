@@ -1,6 +1,7 @@
-//! Checks quotas before the servers do (ADR 0076): every call that adds to a directory first takes a [`Claim`]. [`eggs_client_core::quota`] decides.
+//! Client-side quota checks, made before the servers check (ADR 0076). Every call that adds to a directory
+//! first takes a [`Claim`]. The decision logic is in [`eggs_client_core::quota`].
 //!
-//! The quotas of a directory come with its policies, so nothing is asked where none applies.
+//! A directory's quotas arrive with its policies, so no request is sent where no quota applies.
 
 use std::time::Duration;
 
@@ -19,30 +20,36 @@ use crate::error::{ClientError, OVER_QUOTA, Refusal, Result, if_found};
 use crate::internal::{Internal, MoveWithin};
 use crate::{Census, Client, Directory};
 
-/// A count needs every shard, and a write must not. So after this time the stored totals are used instead.
+/// Time after which an exact count is abandoned in favor of the stored totals. A count needs every shard, but
+/// a write must not depend on every shard.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(10);
-/// A tree with at most this many directories is read while a shard is slow. Stored totals lack this client's own last writes, too.
+/// Maximum number of directories in a tree that is read in full while a shard is slow. Reading is preferred
+/// because the stored totals miss even this client's own recent writes.
 const READ_DIRECTORIES_MAX: u64 = 1024;
-/// After this time without the stored totals, the estimate is used.
+/// Maximum time to wait for the stored totals before the estimate is used.
 const STORED_TIMEOUT: Duration = Duration::from_secs(1);
-/// Counts for one refusal, while changes of this client make them doubtful.
+/// Maximum number of counts before a change is rejected, while this client's own concurrent changes make the
+/// counts uncertain.
 const COUNTS_MAX: usize = 3;
-/// A longer file always looks up what it replaces, so that it does not keep room from others that it does not need.
+/// Size above which a file always looks up the file that it replaces, so that it does not reserve space that
+/// it does not need.
 const LONG_BYTES: u64 = 1 << 20;
-/// Of a batch. Those that are refused share a count.
+/// Maximum number of concurrent claims in a batch. Claims that do not fit share one count.
 pub(crate) const CLAIMS_AT_ONCE: usize = 64;
 
-/// Room under the quotas of a directory, for a change that is not stored yet. Drop it when the change is stored or given up.
+/// A reservation of space under the quotas of a directory, for a change that is not stored yet. Drop it when
+/// the change is stored or abandoned.
 #[derive(Debug)]
 #[must_use]
 pub struct Claim {
     client: Client,
     quotas: Vec<InodeId>,
-    /// The name that the change gets. What has that name now is replaced, or makes the change fail.
+    /// The directory and name that the change writes to. An existing entry with that name is replaced, or
+    /// makes the change fail.
     name: Option<(InodeId, Bytes)>,
-    /// What had the name when it was last looked up.
+    /// The usage of the entry that had the name when it was last looked up.
     replaced: Option<Amount>,
-    /// What is in use, but is about to be deleted, and does not count against this change.
+    /// Usage that is about to be deleted, and so does not count against this change.
     pub(crate) leaving: Amount,
     held: Amount,
 }
@@ -53,12 +60,13 @@ fn quota_and_amount(directory: InodeId, usage: &Usage) -> (pb::Quota, Amount) {
     (pb::Quota { directory: directory.0, bytes, files, ..Default::default() }, used)
 }
 
-/// The directories whose quotas are among these policies.
+/// Returns the directories whose quotas are included in `policies`.
 fn quotas_of(policies: &Policies) -> impl Iterator<Item = InodeId> + '_ {
     totals::quotas(policies).iter().map(|quota| InodeId(quota.directory))
 }
 
-/// The quotas that `inode` comes under when it moves. The policies of a walk may include the quota of the inode at which it ends.
+/// Returns the quotas that newly apply to an inode that moves from `from` to `to`. The quota of `replaced` is
+/// excluded, because the policies of a walk may include the quota of the inode at which it ends.
 fn entered(from: &Policies, to: &Policies, replaced: InodeId) -> Vec<InodeId> {
     quotas_of(to).filter(|&quota| quota != replaced && quotas_of(from).all(|left| left != quota)).collect()
 }
@@ -90,12 +98,12 @@ impl Claim {
         }
     }
 
-    /// Of a change to which no quota applies.
+    /// Creates a claim for a change to which no quota applies.
     pub fn none(client: &Client) -> Claim {
         Claim::new(client, Vec::new())
     }
 
-    /// Only what the change adds to what has this name counts.
+    /// Ties the claim to a name, so that only the growth over the existing entry with that name counts.
     pub(crate) fn for_name(mut self, directory: InodeId, name: &[u8]) -> Claim {
         self.name = self.is_limited().then(|| (directory, Bytes::copy_from_slice(name)));
         self
@@ -105,22 +113,22 @@ impl Claim {
         !self.quotas.is_empty()
     }
 
-    /// Becomes a claim in another directory. It holds nothing then, unless the quotas are the same.
+    /// Moves the claim to another directory. The reservation is released unless the same quotas apply there.
     pub fn move_to(&mut self, directory: &Directory) {
         if !quotas_of(&directory.policies).eq(self.quotas.iter().copied()) {
             *self = directory.claim();
         }
     }
 
-    /// Makes it hold at least `all`. `what` is the path for people.
+    /// Grows the reservation to at least `all`. `what` is the human-readable path for error messages.
     ///
     /// # Errors
-    /// [`ClientError::is_over_quota`]. It holds as much as before then.
+    /// [`ClientError::is_over_quota`] if the amount does not fit. The reservation is then unchanged.
     pub async fn grow(&mut self, all: Amount, what: &str) -> Result<()> {
         if self.is_limited() { self.take(all, what).await } else { Ok(()) }
     }
 
-    /// All but `rest` is stored or given up.
+    /// Shrinks the reservation to `rest`, after the remainder was stored or abandoned.
     pub fn shrink(&mut self, rest: Amount) {
         let ended = self.held.minus(rest);
         if ended != Amount::default() {
@@ -198,10 +206,10 @@ impl Drop for MoveWithin {
 }
 
 impl<'a> Internal<'a> {
-    /// Begins a move of `original` between two directories by a copy.
+    /// Begins moving `original` between two directories by copying it.
     ///
     /// # Errors
-    /// The deleted original would push other files out of a limited history.
+    /// Fails if the deleted original would push other files out of a size-limited history.
     pub fn move_within(
         self,
         original: InodeId,
@@ -225,7 +233,7 @@ impl<'a> Internal<'a> {
 }
 
 impl Directory {
-    /// An empty claim, for a program that accepts data before it stores it.
+    /// Returns an empty claim, for a program that accepts data before it stores it.
     #[doc(hidden)]
     pub fn claim(&self) -> Claim {
         Claim::new(&self.client, quotas_of(&self.policies).collect())
@@ -235,12 +243,13 @@ impl Directory {
         quotas_of(&self.policies).collect()
     }
 
-    /// An empty claim that leaves these quotas out.
+    /// Returns an empty claim that ignores the quotas in `counted`.
     pub(crate) fn claim_except(&self, counted: &[InodeId]) -> Claim {
         Claim::new(&self.client, quotas_of(&self.policies).filter(|quota| !counted.contains(quota)).collect())
     }
 
-    /// What the quotas here have left. It includes all changes of more than two seconds ago.
+    /// Returns the space left under this directory's quotas. The result includes all changes that are more
+    /// than two seconds old.
     #[doc(hidden)]
     pub fn headroom(&self) -> BoxFuture<'_, Headroom> {
         Box::pin(async move {
@@ -253,18 +262,18 @@ impl Directory {
         })
     }
 
-    /// Checks that `more_bytes` fit the quotas here, if the tree `parts` does not count. That tree must have these bytes already, and
-    /// be under the same quotas.
+    /// Checks that `more_bytes` fit under this directory's quotas when the tree `parts` is not counted. That
+    /// tree must already contain these bytes, and be under the same quotas.
     #[doc(hidden)]
     pub fn check_room_without(&self, parts: InodeId, more_bytes: u64) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             let bytes = |bytes| Amount { bytes, entries: 0 };
-            // Mostly there is room even with the parts, which needs no count.
+            // Usually there is space even with the parts included, in which case no count is needed.
             if more_bytes == 0 || self.claim().grow(bytes(1), &self.text).await.is_ok() {
                 return Ok(());
             }
             for directory in self.quotas() {
-                // Parts come and go during the count.
+                // Measure the parts twice, because they can be added and removed during the count.
                 let (_, before) = self.client.exact_usage(parts).await?;
                 let (quota, all) = self.client.exact_usage(directory).await?;
                 let (_, after) = self.client.exact_usage(parts).await?;
@@ -278,13 +287,14 @@ impl Directory {
         })
     }
 
-    /// Claims room for a name with so many bytes.
+    /// Reserves space for an entry of size `bytes` under `name`.
     pub(crate) async fn admit(&self, name: &[u8], bytes: u64) -> Result<Claim> {
         let claim = self.claim().for_name(self.inode, name);
         if claim.is_limited() { claim.with(Amount::entry(bytes), &self.what(name)).await } else { Ok(claim) }
     }
 
-    /// Claims room for a hard link to what has `name` in `from`. Each name counts the bytes.
+    /// Reserves space for a hard link to the entry `name` in `from`. The file's bytes count once for each
+    /// name.
     pub(crate) async fn admit_link(&self, from: &Directory, name: &[u8], new_name: &[u8]) -> Result<Claim> {
         if !self.claim().is_limited() {
             return Ok(self.claim());
@@ -295,7 +305,8 @@ impl Directory {
 }
 
 impl Client {
-    /// Claims room for so many directories, the first of them in one with these policies.
+    /// Reserves space for `count` nested directories, the first of which is created in a directory with
+    /// `policies`.
     pub(crate) async fn admit_directories(
         &self,
         policies: &Policies,
@@ -307,7 +318,7 @@ impl Client {
             .await
     }
 
-    /// Claims room for an inode, with all below it, under the quotas that it enters.
+    /// Reserves space for a moved inode and everything below it, under the quotas that newly apply to it.
     pub(crate) fn admit_move<'a>(
         &'a self,
         (inode, from): (InodeId, &'a Policies),
@@ -320,7 +331,8 @@ impl Client {
         })
     }
 
-    /// Claims room for what one inode has more than the other one, whose place it takes. Each comes with the policies of its walk.
+    /// Reserves the amount by which `inode` is larger than `other`, whose place it takes. Each inode comes
+    /// with the policies from its walk.
     pub(crate) fn admit_exchange<'a>(
         &'a self,
         (inode, from): (InodeId, &'a Policies),
@@ -336,7 +348,7 @@ impl Client {
         })
     }
 
-    /// Claims room for an inode that is undeleted. `quotas` are from [`Client::quotas_above`].
+    /// Reserves space for an inode that is undeleted. `quotas` is the result of [`Client::quotas_above`].
     pub(crate) async fn admit_undelete(
         &self,
         quotas: &[InodeId],
@@ -347,12 +359,13 @@ impl Client {
         if !claim.is_limited() {
             return Ok(claim);
         }
-        // A directory comes back empty.
+        // A directory is restored empty.
         let all = if inode.is_directory() { Amount::entry(0) } else { self.amount_of(inode).await? };
         claim.with(all, &String::from_utf8_lossy(name)).await
     }
 
-    /// Refuses a directory that would take the place of `old`, and exceed its quota by more than that does.
+    /// Rejects replacing `old` with `new` if `new` would exceed the quota of `old` by more than `old` already
+    /// does.
     pub(crate) async fn check_successor(&self, new: InodeId, old: InodeId, path: &str) -> Result<()> {
         let ((_, wanted), (quota, used)) = (self.exact_usage(new).await?, self.exact_usage(old).await?);
         let more = wanted.minus(used);
@@ -360,7 +373,8 @@ impl Client {
             .map_or(Ok(()), |limit| Err(refusal(path, limit, used, more, path)))
     }
 
-    /// The quotas at and above a directory to which no walk has led. In a tree that is entered from the top, this costs one request.
+    /// Returns the quotas at and above a directory that was not reached by a walk. When a tree is traversed
+    /// from the top, this costs one request.
     pub(crate) fn quotas_above(&self, directory: InodeId) -> BoxFuture<'_, Result<Vec<InodeId>>> {
         Box::pin(async move {
             let mut lineage = Lineage::of(directory);
@@ -398,7 +412,8 @@ impl Client {
         Err(ClientError::refused(Refusal::Other, reason, what))
     }
 
-    /// What an inode and all below it add to a directory. One that is gone adds nothing, and the change says so itself.
+    /// Returns the usage that an inode and everything below it add to a directory. A missing inode adds
+    /// nothing, and the change itself then reports the error.
     async fn amount_of(&self, inode: InodeId) -> Result<Amount> {
         let found = if inode.is_directory() {
             self.exact_usage(inode).await.map(|(_, below)| below.plus(Amount::entry(0)))
@@ -408,15 +423,18 @@ impl Client {
         Ok(if_found(found)?.unwrap_or_default())
     }
 
-    /// For a tree that is moved or published. It is often so new that its stored totals have nothing of it.
+    /// Returns the quota and exact usage of a tree that is moved or published. Such a tree is often too new
+    /// to be included in the stored totals.
     async fn exact_usage(&self, directory: InodeId) -> Result<(pb::Quota, Amount)> {
-        // Changes in the queues of held directories were answered, so they count.
+        // Changes queued under a hold (write delegation) have been acknowledged, so flush them to include
+        // them in the count.
         self.sync().await?;
         let usage = self.census().await?.usage(directory).await?;
         Ok(quota_and_amount(directory, &usage))
     }
 
-    /// Exact, unless a shard is slow. Then a small tree is read, and a large one counts as it is stored.
+    /// Returns the quota and usage of a directory, which is exact unless a shard is slow. In that case, a
+    /// small tree is read in full, and a large tree uses its stored totals.
     async fn present_usage(&self, directory: InodeId) -> Result<(pb::Quota, Amount)> {
         self.sync().await?;
         let mut usage = self.census_within(Census::PATIENCE).await?.usage(directory).await?;
@@ -427,7 +445,7 @@ impl Client {
         Ok(quota_and_amount(directory, &usage))
     }
 
-    /// `None`: the shard does not answer.
+    /// Returns the quota and stored totals of a directory, or `None` if its shard does not respond.
     async fn stored_usage(&self, directory: InodeId) -> Option<(pb::Quota, Amount)> {
         let reports = timeout(STORED_TIMEOUT, stale::reports(self, vec![directory])).await.ok()?.ok()?;
         let report = reports.first().copied().unwrap_or_default();
@@ -435,7 +453,7 @@ impl Client {
         Some((report.quota.unwrap_or_default(), Amount { bytes: totals.bytes, entries: totals.entries() }))
     }
 
-    /// Makes sure that the budgets have a count that began at `since` or later.
+    /// Ensures that the budgets have a count that began at `since` or later.
     async fn count_usage(&self, directory: InodeId, since: Duration) {
         let _alone = self.shared.counting.lock().await;
         let began = self.shared.elapsed();
@@ -449,7 +467,7 @@ impl Client {
         self.shared.budgets.lock().counted(directory, began, found);
     }
 
-    /// The path of a directory for people, or else its inode.
+    /// Returns the human-readable path of a directory, or its inode number if the path is unavailable.
     async fn quota_path(&self, directory: InodeId) -> String {
         match timeout(COUNT_TIMEOUT, Internal(self).path_of(directory)).await {
             Ok(Ok(Some(path))) if path.is_empty() => "/".to_owned(),

@@ -1,4 +1,5 @@
-//! Finds the stored totals that cannot be believed: those of unpropagated inodes, and of all directories above them (TO-2).
+//! Finds the stored totals that cannot be trusted, which belong to unpropagated inodes and all their
+//! ancestors (TO-2).
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
@@ -11,51 +12,54 @@ use super::unpropagated::Unpropagated;
 use crate::Client;
 use crate::error::{ClientError, Result, if_found};
 
-/// With more stale inodes than this, as when no janitor runs, an exact census reads every directory.
+/// Maximum number of stale inodes to track. Above this, for example when no janitor runs, an exact census
+/// reads every directory.
 const STALE_MAX: usize = 1 << 17;
-/// A directory that is moved during a search may have been below another one when its contents changed. That one is unpropagated then, so the
-/// search is repeated, at most this often.
+/// Maximum number of search passes. A directory that is moved during a search may have been below another
+/// directory when its contents changed. That former parent is then unpropagated, so the search is repeated.
 const SEARCHES_MAX: usize = 4;
-/// Of the directories that have got their place during a search, this many are asked whether they are new. More count as a move.
+/// Maximum number of directories, placed during a search, that are checked for being newly created. If there
+/// are more, they are treated as moved.
 const NEW_MAX: usize = 1024;
-/// Longer than an election takes.
+/// Maximum time to wait for a reply, which is longer than a leader election.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
 pub(super) const REQUESTS_IN_FLIGHT: usize = 16;
 
-/// What a reader can rely on.
+/// Which totals a reader can rely on.
 #[derive(Debug)]
 pub(super) enum Freshness {
-    /// All stored totals but these.
+    /// All stored totals are reliable except for the given stale ones.
     AllBut(Stale),
-    /// What each directory has counted itself.
+    /// Only each directory's count of its own entries is reliable.
     Own,
-    /// Only listings: the cluster has no totals yet.
+    /// Only listings are reliable, because the cluster has no totals yet.
     Nothing,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Stale {
     pub reports: HashMap<InodeId, pb::TotalsReport>,
-    /// The stale or awaited children of each directory that has some.
+    /// The stale or awaited children of each directory that has any.
     pub parents: HashMap<InodeId, HashSet<InodeId>>,
-    /// Every change that the search has missed has this instant or a later one.
+    /// A lower bound on the time of any change that the search has missed.
     began: Time,
 }
 
 impl Stale {
-    /// Whether a report that is read now has the totals of all below its inode.
+    /// Returns whether a freshly read report includes the totals of everything below its inode.
     pub fn believes(&self, report: &pb::TotalsReport) -> bool {
         let is_known = self.has_seen(&report.totals.unwrap_or_default());
         is_known && !report.is_counting && !self.parents.contains_key(&InodeId(report.inode))
     }
 
-    /// Whether the search came after the last change in a tree. Otherwise the tree may have unpropagated inodes that it has not found, and if
-    /// the janitor is counting there, those have old files.
+    /// Returns whether the search began after the last change in a tree. Otherwise the tree may have
+    /// unpropagated inodes that the search did not find, and these may contain old files if the janitor is
+    /// still counting there.
     pub fn has_seen(&self, totals: &pb::Totals) -> bool {
         totals.changed_at < self.began.0
     }
 
-    /// Whether the janitor is still counting what an earlier version has stored.
+    /// Returns whether the janitor is still counting data that an earlier version stored.
     pub fn is_counting(&self) -> bool {
         self.reports.values().any(|report| report.is_counting)
     }
@@ -71,7 +75,7 @@ impl Stale {
         self.reports.insert(InodeId(report.inode), report);
     }
 
-    /// A file with very many hard links has changed, and some of them are not marked yet.
+    /// Adds all links of a changed file that has so many hard links that some of them are not marked yet.
     async fn add_links(&mut self, client: &Client, anchor: pb::TotalsReport) -> Result<()> {
         let mut op = pb::ListChildren { directory: anchor.inode, ..Default::default() };
         while let Some(page) = if_found(client.shared.ask_about(InodeId(anchor.inode), op).await)? {
@@ -89,7 +93,8 @@ impl Stale {
         Ok(())
     }
 
-    /// Reads these directories and all above a stale child. Returns whether one of them was moved after `began`.
+    /// Reads the reports of the directories in `next` and of all ancestors of stale children. Returns whether
+    /// any of them was moved after `began`.
     async fn climb(&mut self, client: &Client, mut next: Vec<InodeId>, began: Time) -> Result<bool> {
         let mut asked = HashSet::new();
         let mut placed = Vec::new();
@@ -110,7 +115,8 @@ impl Stale {
     }
 }
 
-/// Whether all these directories were made after `began`. They were below no other directory before, so an import does not repeat a search.
+/// Returns whether all `directories` were created after `began`. New directories had no former parent, so a
+/// running import does not cause the search to be repeated.
 async fn are_new(client: &Client, directories: Vec<InodeId>, began: Time) -> bool {
     if directories.len() > NEW_MAX {
         return false;
@@ -126,7 +132,8 @@ async fn are_new(client: &Client, directories: Vec<InodeId>, began: Time) -> boo
     true
 }
 
-/// A shard that is down must not stop readers of trees that have nothing on it.
+/// Searches for stale totals, and falls back to `Freshness::Own` if a shard is unreachable. A shard that is
+/// down must not block readers of trees that have nothing on it.
 pub(super) async fn find(client: &Client, at: Time) -> Result<Freshness> {
     search(client, at)
         .await
@@ -149,7 +156,8 @@ async fn search(client: &Client, at: Time) -> Result<Freshness> {
             for report in page.untold {
                 match InodeId(report.inode) {
                     inode if inode.is_anchor() => stale.add_links(client, report).await?,
-                    // It is read again after the last page, since the janitor may tell it of a child before that is listed.
+                    // Read the directory again after the last page, because the janitor may propagate a
+                    // child's change to it before that child is listed.
                     inode if inode.is_directory() => {
                         stale.add_child(report.counted_in, report.inode);
                         directories.push(inode);
@@ -169,7 +177,7 @@ async fn search(client: &Client, at: Time) -> Result<Freshness> {
     Ok(Freshness::Own)
 }
 
-/// The reports of those inodes that exist, in any order.
+/// Fetches the totals reports of the `inodes` that exist, in any order.
 pub(super) async fn reports(client: &Client, inodes: Vec<InodeId>) -> Result<Vec<pb::TotalsReport>> {
     let (mut shards, mut requests) = (BTreeMap::<ShardId, Vec<u64>>::new(), Vec::new());
     inodes.into_iter().for_each(|inode| shards.entry(inode.shard()).or_default().push(inode.0));

@@ -1,4 +1,5 @@
-//! Reads totals as they are stored, for readers that cannot wait for all shards. Only the shard of the directory must answer.
+//! Reads totals as they are stored, for readers that cannot wait for all shards. Only the directory's own
+//! shard has to respond.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -11,10 +12,10 @@ use super::usage::{ChildUsage, Usage};
 use crate::Client;
 use crate::error::{Refusal, Result};
 
-/// The wait for what an answer can do without: its age, and the quotas of subdirectories.
+/// Maximum time to wait for the optional parts of an answer: its age, and the quotas of subdirectories.
 const EXTRAS_MAX: Duration = Duration::from_secs(1);
 
-/// `None`: the answer has not come within `patience`, or a shard is away or busy.
+/// Awaits `answer`. Returns `None` if it does not arrive within `patience`, or if a shard is offline or busy.
 pub(super) async fn unless_slow<T>(
     patience: Duration,
     answer: impl Future<Output = Result<T>>,
@@ -28,19 +29,21 @@ pub(super) async fn unless_slow<T>(
     }
 }
 
-/// Totals that are read after this call have every change up to the result. It is unset if the registry does not know or answer.
+/// Returns an instant up to which totals read after this call include every change. The instant is unset if
+/// the registry does not know it or does not respond.
 pub(super) async fn current_to(client: &Client) -> Time {
     let Ok(Ok(map)) = timeout(EXTRAS_MAX, client.cluster_map()).await else { return Time::ZERO };
     Time(map.janitor.map_or(0, |janitor| janitor.totals_current_to))
 }
 
-/// `None`: the directory is gone, or has no totals yet.
+/// Returns the stored usage of a directory, or `None` if the directory does not exist or has no totals yet.
 pub(super) async fn usage(client: &Client, directory: InodeId, current_to: Time) -> Result<Option<Usage>> {
     let report = reports(client, vec![directory]).await?.pop().filter(|report| !report.is_counting);
     Ok(report.map(|report| stored(report.totals, report.quota, current_to)))
 }
 
-/// In the order of their names. `None`: the directory has no totals yet.
+/// Returns the stored usage of each subdirectory, sorted by name, or `None` if the directory has no totals
+/// yet.
 pub(super) async fn children(
     client: &Client,
     directory: InodeId,
@@ -53,7 +56,7 @@ pub(super) async fn children(
         if page.report.is_none_or(|report| report.is_counting) {
             return Ok(None);
         }
-        // A page also says `more` after the last directory, if a file is awaited.
+        // A page also sets `more` after the last directory if a file is awaited.
         let next = page.children.last().filter(|_| page.more).map(|child| child.inode);
         children.extend(page.children);
         let Some(next) = next else { break };

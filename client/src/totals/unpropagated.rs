@@ -1,4 +1,5 @@
-//! Asks all shards which inodes are unpropagated, with one request for all that a host leads.
+//! Asks all shards which inodes are unpropagated (have changes that are not in the totals yet), with one
+//! request for all shards that a host leads.
 
 use std::time::Duration;
 
@@ -8,19 +9,20 @@ use eggs_proto::{ShardId, Time, pb};
 use crate::Client;
 use crate::error::{ClientError, Refusal, Result};
 
-/// The pause while a shard applies what it was sent before the instant.
+/// Delay between retries while a shard applies the changes that it received before the requested instant.
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// The pages of all shards.
+/// A paged listing of the unpropagated inodes of all shards.
 #[derive(Debug)]
 pub struct Unpropagated {
     client: Client,
-    /// The next request, with the shards that are left.
+    /// The next request, which names the remaining shards.
     op: pb::ListUntold,
 }
 
 impl Unpropagated {
-    /// With an instant, no change up to then is missing that has not reached the root.
+    /// Starts a listing. If `at` is set, the listing includes every change up to that instant that has not
+    /// been propagated to the root.
     pub(crate) fn new(client: &Client, at: Time, may_be_old: bool) -> Unpropagated {
         let shards = ShardId::all().map(|shard| shard.0.into()).collect();
         Unpropagated {
@@ -34,7 +36,7 @@ impl Unpropagated {
         self
     }
 
-    /// The pages that are left, for each shard separately.
+    /// Splits the remaining pages into one listing for each shard.
     #[doc(hidden)]
     pub fn split(self) -> Vec<Unpropagated> {
         let Unpropagated { client, mut op } = self;
@@ -47,7 +49,8 @@ impl Unpropagated {
         shards.into_iter().map(of).collect()
     }
 
-    /// `None` at the end. After an error, this continues without the shard that was asked.
+    /// Returns the next page, or `None` at the end. After an error, the listing continues without the shard
+    /// that failed.
     pub async fn next(&mut self) -> Result<Option<pb::ListUntoldReply>> {
         let Some(&first) = self.op.shards.first() else { return Ok(None) };
         let reply = self.ask(ShardId(first as u8)).await;

@@ -1,4 +1,4 @@
-//! What programs learn of totals, and how they set quotas.
+//! The public types for directory usage, and the call that sets quotas.
 
 use bytes::Bytes;
 use eggs_proto::pb::write_op::Op;
@@ -8,50 +8,55 @@ use super::limits::Limits;
 use crate::Client;
 use crate::error::Result;
 
-/// What is in a directory and below it. Sizes are those of files as they are read: without redundancy, and once for each name or copy.
+/// The usage in and below a directory. Sizes are logical file sizes: they exclude redundancy, and count once
+/// for each name or copy.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Usage {
-    /// All that lives, but for directories and symbolic links.
+    /// Number of living entries other than directories and symbolic links.
     pub files: u64,
     pub symlinks: u64,
     pub directories: u64,
     pub bytes: u64,
-    /// Deleted files and old versions that are still kept.
+    /// Number of deleted files and old versions that are still kept.
     pub past_files: u64,
     pub past_bytes: u64,
-    /// The part of `past_bytes` that only snapshots kept when the collector last looked.
+    /// The part of `past_bytes` that only snapshots kept at the time of the collector's last scan.
     pub snapshot_bytes: u64,
-    /// The last deletion or replacement, and the last change of a name or of a file's attributes. Unset if there was none.
+    /// The time of the last deletion or replacement. `changed_at` is the time of the last change to a name or
+    /// to a file's attributes. Each is unset if there was no such event.
     pub deleted_at: Time,
     pub changed_at: Time,
     /// The directory's own quota.
     pub quota: Quota,
-    /// The same, with its limits on history and redundancy.
+    /// The directory's own quota, together with its limits on history and redundancy.
     pub limits: Limits,
-    /// How many directories have one, this one included.
+    /// Number of directories in the tree that have a quota, including this directory.
     pub quotas: u64,
-    /// These are the stored totals, which may lack recent changes ([`Client::census_within`]).
+    /// Whether the values are the stored totals, which may be missing recent changes
+    /// ([`Client::census_within`]).
     pub is_stored: bool,
-    /// Stored totals have every change up to this instant. Unset if that is not known, or if they are exact.
+    /// The instant up to which stored totals include every change. Unset if it is unknown, or if the totals
+    /// are exact.
     pub current_to: Time,
 }
 
-/// Limits what lives in a directory and below it. `None` is no limit.
+/// Limits on the living contents in and below a directory. `None` means no limit.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Quota {
     pub bytes: Option<u64>,
-    /// Counts [`Usage::entries`].
+    /// Maximum number of entries, as counted by [`Usage::entries`].
     pub files: Option<u64>,
 }
 
-/// A directory in another one.
+/// The usage of a subdirectory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ChildUsage {
     pub name: Bytes,
     pub inode: InodeId,
-    /// A deleted directory has only past. Several of them may have one name.
+    /// Whether the subdirectory is deleted, and so contains only history. Several deleted directories may
+    /// have the same name.
     pub is_deleted: bool,
     pub usage: Usage,
 }
@@ -78,7 +83,7 @@ impl Usage {
         }
     }
 
-    /// Living files, symbolic links and directories together.
+    /// Returns the total number of living files, symbolic links and directories.
     pub fn entries(&self) -> u64 {
         self.files.saturating_add(self.symlinks).saturating_add(self.directories)
     }
@@ -86,8 +91,8 @@ impl Usage {
 
 /// # Quotas
 impl Client {
-    /// Sets the quota of a directory. One without limits removes it. It may be below what the directory holds already.
-    /// The other [`Limits`] stay.
+    /// Sets the quota of a directory, or removes it if `Quota` has no limits. The quota may be lower than the
+    /// current usage. The other [`Limits`] stay unchanged.
     pub async fn set_quota(&self, directory: InodeId, Quota { bytes, files }: Quota) -> Result<()> {
         let quota = Some(pb::Quota { directory: directory.0, bytes, files, ..Default::default() });
         self.change(directory, Op::SetQuota(pb::SetQuota { quota, ..Default::default() })).await

@@ -1,6 +1,7 @@
-//! Totals as a user with grants sees them. A directory above the grants has only the directories that lead to them.
+//! Totals as seen by a user with grants. A directory above the grants shows only the subdirectories that lead
+//! to them.
 //!
-//! Quotas count what is really there, so they do not use these sums.
+//! Quotas count the real contents, so they do not use these sums.
 
 use eggs_proto::InodeId;
 use futures_util::future::BoxFuture;
@@ -11,7 +12,8 @@ use crate::ListOptions;
 use crate::error::Result;
 
 impl Census {
-    /// As [`Census::usage`]. For a directory above the user's grants, this is the sum of what the user may read below it.
+    /// Like [`Census::usage`], but for a directory above the user's grants, returns the sum of what the user
+    /// may read below it.
     #[doc(hidden)]
     pub fn visible_usage(&self, directory: InodeId) -> BoxFuture<'_, Result<Usage>> {
         Box::pin(async move {
@@ -23,7 +25,8 @@ impl Census {
         })
     }
 
-    /// As [`Census::children`], in the same way.
+    /// Like [`Census::children`], but for a directory above the user's grants, includes only what the user
+    /// may read.
     #[doc(hidden)]
     pub fn visible_children(&self, directory: InodeId) -> BoxFuture<'_, Result<Vec<ChildUsage>>> {
         Box::pin(async move {
@@ -35,7 +38,8 @@ impl Census {
         })
     }
 
-    /// The shard lists only the directories on the user's ways, and those bound the recursion.
+    /// Returns the visible usage of the subdirectories that lead to the user's grants. The shard lists only
+    /// these directories, which bounds the recursion.
     async fn on_ways(&self, directory: InodeId) -> Result<Vec<ChildUsage>> {
         let mut listing = self.client.list_inode(directory, ListOptions::default());
         let mut children = Vec::new();
@@ -44,7 +48,7 @@ impl Census {
                 continue;
             }
             let usage = match self.visible_usage(entry.target).await {
-                // It was removed or revoked meanwhile.
+                // The directory was removed, or its grant revoked, in the meantime.
                 Err(error) if error.is_not_found() || error.is_outside_grants() => continue,
                 usage => usage?,
             };
@@ -54,7 +58,7 @@ impl Census {
     }
 }
 
-/// Adds a directory with what is `below` it.
+/// Adds a subdirectory and the usage `below` it to `sum`.
 fn with_directory(sum: Usage, below: &Usage) -> Usage {
     Usage {
         files: sum.files.saturating_add(below.files),

@@ -13,11 +13,11 @@ use crate::connection::ask::Deadline;
 use crate::error::{ClientError, Result, if_found};
 use crate::upkeep::Upkeep;
 
-/// A shard that is away delays the other steps of its wave no longer than this.
+/// Maximum time for which an offline shard delays the other steps that were sent together with its step.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Upkeep {
-    /// Sends all steps at once, each in its own request, since it may be hundreds of rows.
+    /// Sends all steps concurrently. Each step gets its own request, because it may change hundreds of rows.
     pub async fn mark_areas(
         &self,
         steps: Vec<pb::MarkArea>,
@@ -38,7 +38,7 @@ impl Upkeep {
         join_all(steps.into_iter().map(send)).await
     }
 
-    /// Lets an area open the contents of files that give nothing away there.
+    /// Allows an area to open the contents of `files`, which have been checked not to leak any data there.
     pub async fn open_in_area(&self, area: u64, files: Vec<InodeId>) -> Result<()> {
         let mut by_shard = BTreeMap::<ShardId, Vec<u64>>::new();
         for file in files {
@@ -53,7 +53,7 @@ impl Upkeep {
         Ok(())
     }
 
-    /// Reports that an area is checked after the marking with this number.
+    /// Reports that the area `number` has been checked after the marking with the number `checked`.
     pub async fn finish_check(
         &self,
         number: u64,
@@ -64,7 +64,8 @@ impl Upkeep {
         self.client.shared.ask_registry(op).await.map(drop)
     }
 
-    /// The ranges that a file has of each of its lenders. A file that is gone has none.
+    /// Returns the ranges that a file borrows from each of its lenders. The result is empty if the file no
+    /// longer exists.
     pub async fn borrowed_ranges(&self, file: InodeId) -> Result<BTreeMap<InodeId, Vec<Range<u64>>>> {
         let mut ranges = BTreeMap::<InodeId, Vec<Range<u64>>>::new();
         let mut offset = 0;

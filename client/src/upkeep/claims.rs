@@ -1,8 +1,10 @@
-//! Finds the needs of a version with the policies of their places, for the decisions of `eggs_client_core::needs::redundancy`.
+//! Finds everything that needs a file version, together with the policies that apply there.
+//! `eggs_client_core::needs::redundancy` bases its decisions on these claims.
 //!
-//! The search goes from the version to its hard links and borrowers, from each of these to its present and former names, and from each name
-//! up to the root through present and former parents. An inode knows its directory from the totals, which may lag. What cannot be found
-//! is a claim without policies.
+//! The search goes from the version to its hard links and borrowers, from each of these to its current and
+//! former names, and from each name up to the root through current and former parents. An inode's directory
+//! is taken from the totals, which may lag. Anything that cannot be found results in a claim without
+//! policies.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -22,22 +24,23 @@ use crate::types::Entry;
 use crate::upkeep::{Keepers, Upkeep};
 use crate::{Client, Directory};
 
-/// The most steps of one search, and the most inodes that are remembered (JA-5).
+/// Maximum number of steps in one search, and maximum number of cached inodes (JA-5).
 const STEPS_MAX: usize = 1 << 16;
-/// Pages of a directory that are searched for an inode.
+/// Maximum number of pages of a directory that are searched for an inode.
 const PAGES_MAX: usize = 8;
 
-/// Where the entry that owns an inode is searched for.
+/// A hint on where to search for the entry that owns an inode.
 #[derive(Debug)]
 struct Name {
     directory: InodeId,
-    /// Empty if it is not known.
+    /// The entry's name, or empty if it is unknown.
     name: Bytes,
-    /// The entry has not died before then.
+    /// A lower bound on the entry's time of death.
     since: u64,
 }
 
-/// Searches by one reading of the snapshots. It remembers what it has read, so it should be replaced after some seconds.
+/// Finds the claims on file versions, based on one reading of the snapshot list. Results are cached, so an
+/// instance should be replaced after a few seconds.
 #[derive(Debug)]
 pub struct Claims {
     upkeep: Upkeep,
@@ -47,11 +50,11 @@ pub struct Claims {
     inodes: Mutex<BTreeMap<InodeId, Arc<Found>>>,
 }
 
-/// A directory with its own policies.
+/// A directory's own storage policies, and its current and former parents.
 #[derive(Debug)]
 struct Place {
     policies: pb::Policies,
-    /// Of a removed directory its last one.
+    /// The directory's parent, or its last parent if it was removed.
     parent: InodeId,
     was_in: Vec<pb::FormerParent>,
 }
@@ -63,18 +66,18 @@ struct Found {
     users: Vec<(InodeId, Need)>,
 }
 
-/// A way to the root, as far as it is followed.
+/// A partially followed path from a name up to the root.
 #[derive(Debug, Clone, PartialEq)]
 struct Way {
     next: InodeId,
-    /// Until when the name was reached by it.
+    /// The time until which the name was reachable through this path.
     until: Time,
     need: Need,
     policies: pb::Policies,
 }
 
 impl Upkeep {
-    /// Reads the snapshots. `level` is that of the cluster.
+    /// Reads the snapshots, and returns a finder for claims. `level` is the cluster's feature level.
     pub async fn claims(&self, level: u32) -> Result<Claims> {
         Ok(Claims::new(self, self.keepers().await?, level))
     }
@@ -91,12 +94,13 @@ impl Claims {
         }
     }
 
-    /// For the questions about hard links alone, which need no snapshots and no cluster secret.
+    /// Creates a finder only for queries about hard links, which need neither snapshots nor the cluster
+    /// secret.
     pub fn for_writer(upkeep: &Upkeep) -> Claims {
         Claims::new(upkeep, Keepers::default(), LEVEL_LOANS)
     }
 
-    /// What the hard links of a file ask of its next version, which has no other needs yet.
+    /// Returns the claims that a file's hard links have on its next version, which has no other needs yet.
     pub fn of_links(&self, anchor: InodeId) -> BoxFuture<'_, Result<Vec<Claim>>> {
         Box::pin(async move {
             let mut directories = BTreeSet::new();
@@ -113,7 +117,7 @@ impl Claims {
         })
     }
 
-    /// The anchors of the hard links in a directory whose totals have history.
+    /// Returns the anchors of a directory's hard links whose totals include history.
     pub fn anchors_with_history(&self, directory: InodeId) -> BoxFuture<'_, Result<Vec<InodeId>>> {
         Box::pin(async move {
             let mut anchors = Vec::new();
@@ -138,7 +142,8 @@ impl Claims {
         })
     }
 
-    /// `None` if a link cannot be found, as for some seconds after a move.
+    /// Returns the directories in which the links of `anchor` are or were. Returns `None` if a link cannot be
+    /// found, which happens for a few seconds after a move.
     pub fn link_places(&self, anchor: InodeId) -> BoxFuture<'_, Result<Option<LinkPlaces>>> {
         Box::pin(async move {
             let links = self.links(anchor).await?;
@@ -166,7 +171,8 @@ impl Claims {
         claims
     }
 
-    /// The claims on a version. `listed`: the directory and the entry in which the caller has met it.
+    /// Returns the claims on a version. `listed` is the directory and the entry in which the caller found the
+    /// version.
     pub fn on(
         &self,
         version: InodeId,
@@ -204,7 +210,7 @@ impl Claims {
             return Ok(Arc::clone(found));
         }
         let found = Arc::new(self.find(inode, None).await?);
-        // A new link must be seen at once.
+        // Anchors are not cached, because a new link must be seen immediately.
         Ok(if inode.is_anchor() { found } else { remember(&self.inodes, inode, found) })
     }
 
@@ -227,7 +233,8 @@ impl Claims {
         Ok(found)
     }
 
-    /// With those that are deleted: they can be undeleted, and then lead to the present version.
+    /// Returns the links of an anchor. Deleted links are included, because they can be undeleted and then
+    /// point to the current version.
     async fn links(&self, anchor: InodeId) -> Result<Vec<InodeId>> {
         let mut links = Vec::new();
         loop {
@@ -256,7 +263,7 @@ impl Claims {
         Ok(borrowers)
     }
 
-    /// Adds the claims of the entry that owns an inode, and of its former names that are kept.
+    /// Adds the claims of the entry that owns an inode, and of its former names that are still kept.
     async fn names(&self, inode: InodeId, name: Option<Name>, claims: &mut Vec<Claim>) -> Result<()> {
         let Some((directory, mut entry)) = self.owner(inode, name).await? else {
             add(claims, Need::Name, None);
@@ -278,9 +285,10 @@ impl Claims {
         Ok(())
     }
 
-    /// Adds the claim of a locked snapshot that has a name. It has no policies, because a login can lower those (BK-7).
+    /// Adds a claim if a locked snapshot contains the name. The claim has no policies, because a login can
+    /// weaken policies (BK-7).
     async fn lock(&self, directory: InodeId, life: Range<Time>, claims: &mut Vec<Claim>) -> Result<()> {
-        // The links of an anchor speak for it.
+        // An anchor has no claims of its own. Its links provide them.
         if directory.is_anchor() || !self.keepers.pins().iter().any(pb::Pin::is_locked) {
             return Ok(());
         }
@@ -291,7 +299,8 @@ impl Claims {
         Ok(())
     }
 
-    /// `entry` is from [`Claims::owner`], which may not have read it. An entry that cannot be found counts as locked.
+    /// Returns whether the file may have an object lock. `entry` comes from [`ClaimFinder::owner`], which may
+    /// have synthesized it without reading it. An entry that cannot be found counts as locked.
     async fn may_have_object_lock(
         &self,
         file: InodeId,
@@ -306,7 +315,7 @@ impl Claims {
         Ok(found.is_none_or(|(_, entry)| entry.state().is_locked(now)))
     }
 
-    /// The entry that owns an inode, with its directory.
+    /// Finds the entry that owns an inode, and its directory.
     async fn owner(&self, inode: InodeId, name: Option<Name>) -> Result<Option<(InodeId, pb::Entry)>> {
         if let Some(name) = name
             && let Some(found) = self.entry(inode, name).await?
@@ -331,7 +340,7 @@ impl Claims {
                 .entry(inode, Name { directory, name: Bytes::new(), since: report.counted_since })
                 .await;
         }
-        // It has never moved, so its name does not matter.
+        // The file has never moved, so its name is not needed.
         let file = self.upkeep.attributes_of(inode).await?;
         Ok(file.map(|file| (directory, pb::Entry { created_at: file.created_at, ..Default::default() })))
     }
@@ -379,7 +388,8 @@ impl Claims {
         Ok(None)
     }
 
-    /// What keeps a name that a directory had during a time that is over.
+    /// Returns the need, if any, that keeps a name which existed in `directory` during the past period
+    /// `life`.
     async fn keeper(&self, directory: InodeId, life: Range<Time>) -> Result<Option<Need>> {
         let rule = self.keepers.rule(&self.upkeep, directory, 0).await?;
         let key_state = Some(pb::KeyState { has_left: true, ..Default::default() });
@@ -389,7 +399,7 @@ impl Claims {
         Ok(name.pin.map(|_| Need::Snapshot).or(name.kept_until.map(|_| Need::OldName)))
     }
 
-    /// Adds a claim for each way by which a name in a directory is reached, now or in history.
+    /// Adds a claim for each path, current or historical, through which a name in `directory` is reachable.
     async fn climb(
         &self,
         directory: InodeId,
@@ -397,7 +407,7 @@ impl Claims {
         need: Need,
         claims: &mut Vec<Claim>,
     ) -> Result<()> {
-        // The links of an anchor speak for it.
+        // An anchor has no claims of its own. Its links provide them.
         if directory.is_anchor() {
             return Ok(());
         }
@@ -415,7 +425,7 @@ impl Claims {
                 add(claims, way.need, None);
                 continue;
             }
-            // Nothing is reached through a purged directory.
+            // A purged directory ends the path.
             let Some(place) = self.place(way.next).await? else { continue };
             let policies = policy::inherit(way.policies, &place.policies);
             for was in place.was_in.iter().filter(|was| life.start.0 < was.until) {
@@ -453,7 +463,7 @@ impl Claims {
     }
 }
 
-/// The policies that say how bytes are protected. Most places have the same.
+/// Keeps only the policies that determine how data is protected. These are the same for most directories.
 fn of_storage(own: pb::Policies) -> pb::Policies {
     let tiers = pb::Tiers::of(&own).if_set();
     let retention = tiers.map(|_| pb::Retention { tiers, ..Default::default() });
@@ -481,8 +491,8 @@ fn remember<T: Clone>(known: &Mutex<BTreeMap<InodeId, T>>, inode: InodeId, value
 }
 
 impl Client {
-    /// The directory with this inode. Its policies are gathered from its parents.
-    /// An [anchor](crate::Metadata::anchor) gets the strongest layout of all names of its file.
+    /// Opens the directory with this inode, gathering its policies from its ancestors. An
+    /// [anchor](crate::Metadata::anchor) gets the strongest layout among all names of its file.
     pub fn directory_inode(&self, inode: InodeId) -> BoxFuture<'_, Result<Directory>> {
         Box::pin(async move {
             let mut policies = self.gather_policies(inode).await?;

@@ -1,5 +1,5 @@
-//! The requests of the collector to the shards: which directories are due, what decides about their dead entries, and
-//! the removal. Most of them need the cluster secret.
+//! The garbage collector's requests to the shards: which directories are due, the facts that decide the fate
+//! of their dead entries, and the removal itself. Most of them require the cluster secret.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,12 +20,13 @@ use crate::error::{ClientError, Result, if_found};
 use crate::names::changed::{Gathered, SomeNames};
 use crate::upkeep::{Keepers, Upkeep};
 
-/// Requests for places that are under way at the same time. The directories of snapshots may be on all shards.
+/// Maximum number of concurrent requests for directory locations. The directories of snapshots may be spread
+/// over all shards.
 const PLACES_IN_FLIGHT: usize = 16;
 
 impl Upkeep {
-    /// Asks the janitor to collect what is due in a directory and below now, instead of at its next regular pass.
-    /// Returns the job.
+    /// Asks the janitor to collect what is due in and below a directory now, instead of at its next regular
+    /// pass. Returns the job.
     pub async fn put_collection(&self, directory: InodeId, path: &str) -> Result<pb::Job> {
         let kind = pb::JanitorTaskKind::JanitorTaskCollect.into();
         let path = path.to_owned();
@@ -33,28 +34,29 @@ impl Upkeep {
         self.client.shared.ask_registry(job).await
     }
 
-    /// All snapshots, to find out what they and the policies keep.
+    /// Reads all snapshots, in order to determine what they and the policies keep.
     pub async fn keepers(&self) -> Result<Keepers> {
         Ok(Keepers::new(self.pins().await?))
     }
 
-    /// All snapshots, by directory and name, and the instant at which they were read.
+    /// Returns all pins (snapshots), sorted by directory and name, and the instant at which they were read.
     pub async fn pins(&self) -> Result<pb::ListPinsReply> {
         self.client.pins().await
     }
 
-    /// As [`Client::create_snapshot`].
+    /// Creates a pin (snapshot), like [`Client::create_snapshot`].
     pub async fn put_pin(&self, pin: pb::Pin) -> Result<pb::Pin> {
         self.client.put_pin(pb::PutPin { pin: Some(pin), is_of_now: false }).await
     }
 
-    /// The same for an instant that means "now". It becomes a later one if a purge has overtaken the request.
+    /// Creates a pin (snapshot) whose instant stands for "now". A later instant is used if a purge has
+    /// overtaken the request.
     pub async fn put_pin_of_now(&self, pin: pb::Pin) -> Result<pb::Pin> {
         self.client.put_pin(pb::PutPin { pin: Some(pin), is_of_now: true }).await
     }
 
-    /// Where directories are and were, and their own policies on how long the past is kept. Purged directories are left
-    /// out.
+    /// Returns the current and former parents of directories, and their own retention policies. Purged
+    /// directories are left out.
     pub fn places<'a>(
         &'a self,
         directories: &'a [InodeId],
@@ -80,8 +82,9 @@ impl Upkeep {
         })
     }
 
-    /// The next directories of a shard with such a policy of their own, or with `with_dead` those with dead entries. To
-    /// continue, pass [`pb::ListPoliciesReply::looked_at`] as `after`, until it is 0.
+    /// Lists the next directories of a shard that have their own retention policy or, if `with_dead` is set,
+    /// that have dead entries. To continue, pass [`pb::ListPoliciesReply::looked_at`] as `after`, until it
+    /// is 0.
     pub async fn directories_of_shard(
         &self,
         shard: ShardId,
@@ -95,7 +98,7 @@ impl Upkeep {
         }
     }
 
-    /// The most that any policy of the cluster keeps at this time. This asks all shards.
+    /// Returns the longest retention of any policy in the cluster at the time `now`. This queries all shards.
     pub fn longest_kept(&self, now: Time) -> BoxFuture<'_, Result<Longest>> {
         Box::pin(async move {
             let of_shard = |shard| async move {
@@ -120,7 +123,8 @@ impl Upkeep {
         })
     }
 
-    /// Tells the shards of the hard links among a directory's dead entries that these names are dead. A client may have ended before it did.
+    /// Notifies the shards of the hard links among a directory's dead entries that these names are dead. The
+    /// client that deleted them may have exited before doing so.
     pub async fn mark_dead_links(&self, directory: InodeId, entries: &[pb::Entry]) {
         let marks = entries
             .iter()
@@ -130,14 +134,14 @@ impl Upkeep {
         self.client.shared.mark_links(directory.shard(), marks).await;
     }
 
-    /// One shard of each host that leads shards.
+    /// Returns one shard for each host that leads shards.
     pub fn shard_hosts(&self) -> Vec<ShardId> {
         self.hosts_of(|_| true)
     }
 
-    /// The same for some of the shards.
+    /// Returns one wanted shard for each host that leads wanted shards.
     pub fn hosts_of(&self, is_wanted: impl Fn(ShardId) -> bool) -> Vec<ShardId> {
-        // An old map is renewed.
+        // Refresh the cluster map if it is stale.
         self.client.shared.map();
         let mut hosts = BTreeMap::<Arc<str>, ShardId>::new();
         self.client.shared.asker.leaders(|leaders| {
@@ -150,12 +154,14 @@ impl Upkeep {
         hosts.into_values().collect()
     }
 
-    /// Directories that the collector should look at, of all shards that the leader of this one leads.
+    /// Lists the directories that are due for collection, on all shards that have the same leader as the
+    /// shard `host`.
     pub async fn due_directories(&self, host: ShardId, op: pb::ListDue) -> Result<pb::ListDueReply> {
         self.client.shared.ask_shard(host, op).await
     }
 
-    /// All dead entries of a directory, page by page. Inodes of the directory's own shard come with their attributes.
+    /// Lists all dead entries of a directory, page by page. Inodes of the directory's own shard come with
+    /// their attributes.
     pub fn dead_entries(&self, directory: InodeId) -> DeadEntries {
         DeadEntries {
             client: self.client.clone(),
@@ -169,8 +175,9 @@ impl Upkeep {
         }
     }
 
-    /// As [`Upkeep::dead_entries`], of the names with a death in one of these windows. A window excludes its first instant. Also returns
-    /// the first death after each window. `None`: the directory's index does not reach back that far, or too many names have died.
+    /// Like [`Upkeep::dead_entries`], but only for names that have a death in one of `windows`. A window
+    /// excludes its first instant. Also returns the first death after each window. Returns `None` if the
+    /// directory's index does not reach back far enough, or if too many names have died.
     #[doc(hidden)]
     pub async fn dead_entries_of_windows(
         &self,
@@ -180,7 +187,7 @@ impl Upkeep {
         let mut gathered = Gathered::default();
         let mut next_deaths = Vec::new();
         for (since, until) in windows {
-            // 0 would ask for births, too.
+            // A `died_until` of 0 would also request newly created names.
             let wanted =
                 pb::ChangesWanted { since: since.0, died_until: until.0.max(1), cursor: Bytes::new() };
             if !gathered.ask(&self.client, directory, wanted).await? {
@@ -192,7 +199,8 @@ impl Upkeep {
         Ok(Some((DeadEntries { only, ..self.dead_entries(directory) }, next_deaths)))
     }
 
-    /// The names of a directory that may have changed after `since`. `None`: it has no index, or that cannot tell.
+    /// Returns the names in a directory that may have changed after `since`, or `None` if the directory has
+    /// no index or the index cannot answer.
     #[doc(hidden)]
     pub async fn changed_names(&self, directory: InodeId, since: Time) -> Result<Option<BTreeSet<Bytes>>> {
         let mut gathered = Gathered::default();
@@ -201,7 +209,7 @@ impl Upkeep {
         Ok(is_known.then_some(gathered.names))
     }
 
-    /// Whether a dead entry with this name, death and target still exists.
+    /// Returns whether a dead entry with this name, time of death and target still exists.
     pub async fn has_death(
         &self,
         directory: InodeId,
@@ -212,7 +220,7 @@ impl Upkeep {
         Ok(self.dead_entry(directory, name, died_at, target).await?.is_some())
     }
 
-    /// The dead entry with this name, death and target, if it still exists.
+    /// Returns the dead entry with this name, time of death and target, if it still exists.
     pub async fn dead_entry(
         &self,
         directory: InodeId,
@@ -236,8 +244,8 @@ impl Upkeep {
         Ok(reply.entries.into_iter().find(|entry| (&entry.name, entry.died_at, entry.target) == wanted))
     }
 
-    /// The entry that the inode of a dead entry had before it was moved there or undeleted, with its directory. `None` if that entry
-    /// does not exist any more.
+    /// Returns the entry that the inode of `entry` had before it was moved there or undeleted, and that
+    /// entry's directory. Returns `None` if the older entry no longer exists.
     pub async fn older_entry(&self, entry: &pb::Entry) -> Result<Option<(InodeId, pb::Entry)>> {
         let Some(mut search) = OlderSearch::new(entry) else { return Ok(None) };
         while let Some(op) = search.request() {
@@ -247,7 +255,7 @@ impl Upkeep {
         Ok(search.finish())
     }
 
-    /// How many entries of the same name died after a dead entry. Counts at most `most` of them.
+    /// Counts the entries of the same name that died after `entry`, up to `most`.
     pub async fn newer_deaths(&self, directory: InodeId, entry: &pb::Entry, most: u32) -> Result<u32> {
         let after = entry.name.clone();
         let after_died_at = entry.died_at;
@@ -266,21 +274,22 @@ impl Upkeep {
         Ok(newer)
     }
 
-    /// The attributes of an inode, or `None` if it does not exist.
+    /// Returns the attributes of an inode, or `None` if it does not exist.
     pub async fn attributes_of(&self, inode: InodeId) -> Result<Option<pb::Attributes>> {
         let reply = self.client.shared.ask_about(inode, pb::Stat { inode: inode.0, at: 0 }).await;
         Ok(if_found(reply)?.and_then(|reply| reply.attributes))
     }
 
-    /// The totals that a directory has stored, or `None` if it does not exist.
+    /// Returns the stored totals of a directory, or `None` if it does not exist.
     pub async fn stored_totals(&self, directory: InodeId) -> Result<Option<pb::TotalsReport>> {
         let reply =
             self.client.shared.ask_about(directory, pb::GetTotals { inodes: vec![directory.0] }).await;
         Ok(if_found(reply)?.and_then(|reply| reply.reports.into_iter().next()))
     }
 
-    /// Removes dead entries of one directory that nothing keeps any more. The reply names those that the shard has
-    /// left. With `next`, the same request does what [`Upkeep::visited`] does where no snapshot keeps anything.
+    /// Removes dead entries of one directory that are no longer needed. The reply names the entries that the
+    /// shard did not remove. If `next` is set, the same request also records a visit like
+    /// [`Upkeep::visited`], with no bytes kept by snapshots.
     pub async fn collect(&self, op: pb::Collect, next: Option<Time>) -> Result<pb::CollectReply> {
         let directory = InodeId(op.directory);
         let visited = next.map(|next| pb::Visited {
@@ -301,7 +310,8 @@ impl Upkeep {
         }
     }
 
-    /// Removes some former attributes of a shard's inodes that no snapshot has. Returns whether more are due.
+    /// Removes a batch of former attributes of a shard's inodes that are in no snapshot. Returns whether more
+    /// are due.
     pub async fn collect_attributes(&self, shard: ShardId, removal: pb::Removal) -> Result<bool> {
         let op = write_op::Op::CollectAttributes(pb::CollectAttributes { removal: Some(removal) });
         let results = self.client.shared.shard_write(shard, vec![op]).await?;
@@ -314,13 +324,14 @@ impl Upkeep {
         }
     }
 
-    /// Has the coordinator remove one entry that owns a directory, or a file of another shard.
+    /// Asks the coordinator to remove one entry that owns a directory, or a file on another shard.
     pub async fn collect_inode(&self, op: pb::PurgeInode) -> Result<()> {
         let what = format!("inode {}", InodeId(op.target));
         self.client.shared.transact(op, &what).await.map(drop)
     }
 
-    /// Reports that the collector has looked at a directory, when it should look again, and what only snapshots keep there.
+    /// Records that the collector has scanned a directory, when the next scan is due, and how many bytes only
+    /// snapshots keep there.
     pub async fn visited(&self, directory: InodeId, next: Time, pinned_bytes: Option<u64>) -> Result<()> {
         self.tell_visited(pb::Visited {
             directory: directory.0,
@@ -331,7 +342,8 @@ impl Upkeep {
         .await
     }
 
-    /// Lets a directory forget former parents whose policies and snapshots keep nothing of it any more.
+    /// Removes the records of former parents whose policies and snapshots no longer keep anything in the
+    /// directory.
     pub async fn forget_parents(&self, directory: InodeId, over: Vec<pb::FormerParent>) -> Result<()> {
         self.tell_visited(pb::Visited { directory: directory.0, next: 0, over, pinned_bytes: None }).await
     }
@@ -341,7 +353,7 @@ impl Upkeep {
     }
 }
 
-/// The dead entries of a directory ([`Upkeep::dead_entries`]), in the order of names and deaths.
+/// The dead entries of a directory ([`Upkeep::dead_entries`]), sorted by name and time of death.
 #[derive(Debug)]
 pub struct DeadEntries {
     client: Client,
@@ -355,29 +367,29 @@ pub struct DeadEntries {
 }
 
 impl DeadEntries {
-    /// Leaves out the entries before this one.
+    /// Starts the listing at the entry with this name and time of death.
     pub(super) fn starting_at(self, name: &Bytes, died_at: u64) -> DeadEntries {
         DeadEntries { after: name.clone(), after_died_at: died_at.saturating_sub(1), ..self }
     }
 
-    /// The pages that follow leave out entries that died at this time or later.
+    /// Makes the following pages leave out entries that died at `time` or later.
     pub fn skip_deaths_since(&mut self, time: Time) {
         self.until = time;
     }
 
-    /// Whether the directory has an index of its names by time, as the last page has said.
+    /// Returns whether the directory has an index of its names by time, according to the most recent page.
     #[doc(hidden)]
     pub fn is_indexed(&self) -> bool {
         self.is_indexed
     }
 
-    /// Whether the last page was read.
+    /// Returns whether the final page has been read.
     pub fn has_ended(&self) -> bool {
         self.ended
     }
 
-    /// The next page of at most `limit` entries, which may be empty; `None` at the end. All shards of the host wait
-    /// while one of them reads a page, which takes a few milliseconds for a thousand entries.
+    /// Returns the next page of at most `limit` entries, which may be empty, or `None` at the end. All shards
+    /// of a host wait while one of them reads a page, which takes a few milliseconds for a thousand entries.
     pub async fn next_page(&mut self, limit: u32) -> Result<Option<Vec<pb::Entry>>> {
         if self.ended {
             return Ok(None);

@@ -1,4 +1,5 @@
-//! The requests of expiry: where a directory is and since when, and removals that take only what was seen.
+//! Requests for expiry: where a directory is and since when, and conditional removals that delete only what
+//! was observed.
 
 use bytes::Bytes;
 use eggs_proto::pb::write_op::Op;
@@ -16,13 +17,14 @@ pub struct DirectoryEntry {
     pub parent: InodeId,
     pub name: Bytes,
     pub directory: InodeId,
-    /// When it was made, moved or undeleted there.
+    /// When the directory was created, moved or undeleted under this name.
     pub since: Time,
 }
 
 impl Upkeep {
-    /// The living directories of one page of those in `parent`, by id, and the id after which the next page begins. This reads no
-    /// entries of files. A directory that is being moved is left out.
+    /// Returns the living directories in one page of the subdirectories of `parent`, sorted by id, and the id
+    /// after which the next page begins. This reads no entries of files. A directory that is being moved is
+    /// left out.
     #[doc(hidden)]
     pub async fn directories_in(
         &self,
@@ -42,7 +44,8 @@ impl Upkeep {
         Ok((living.collect(), next))
     }
 
-    /// `None`: the directory is the root, was removed, or is being moved.
+    /// Returns the living entry of a directory, or `None` if the directory is the root, was removed, or is
+    /// being moved.
     #[doc(hidden)]
     pub fn entry_of_directory(&self, directory: InodeId) -> BoxFuture<'_, Result<Option<DirectoryEntry>>> {
         Box::pin(async move {
@@ -55,7 +58,8 @@ impl Upkeep {
         })
     }
 
-    /// Unlinks names, each only if it leads to this inode. For a hard link that is the link. The results are in the same order.
+    /// Unlinks each name only if it still points to the given inode. For a hard link, that is the link inode.
+    /// The results are in the order of `names`.
     #[doc(hidden)]
     pub fn unlink_expected<'a>(
         &'a self,

@@ -1,5 +1,5 @@
-//! What keeps dead entries: snapshots, and the policies of the places where directories are and were. The collector follows the
-//! same rules.
+//! Determines what keeps dead entries: snapshots, and the policies of the current and former locations of
+//! directories. The garbage collector follows the same rules.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
@@ -14,7 +14,7 @@ use tokio::sync::OnceCell;
 use crate::error::{ClientError, Result};
 use crate::upkeep::Upkeep;
 
-/// All snapshots as of one reading, and the directories that were asked for since.
+/// One reading of the snapshot list, plus a cache of the directory locations that were fetched since.
 #[derive(Debug, Default)]
 pub struct Keepers {
     snapshots: Arc<Snapshots>,
@@ -23,16 +23,18 @@ pub struct Keepers {
     purge_fence: Time,
     has_object_locks: bool,
     places: Mutex<Places>,
-    /// Why a way is unknown. The shards are not asked again for this reading, since each try may take the whole timeout.
+    /// The error that prevented finding the path to a snapshot. The shards are not asked again for this
+    /// reading, because each attempt may take the whole timeout.
     failed: OnceLock<ClientError>,
 }
 
-/// Snapshots, and how they are reached. That is in the past, so it holds as long as the list is the same.
+/// A list of snapshots, and the paths through which they are reached. These paths are historical, so they
+/// stay valid as long as the list is unchanged.
 #[derive(Debug, Default)]
 struct Snapshots {
     pins: Vec<pb::Pin>,
     ways: OnceCell<Ways>,
-    /// The names in the paths under which the snapshots were made.
+    /// The components of the paths under which the snapshots were created, indexed by name.
     names: OnceLock<BTreeMap<Vec<u8>, Vec<PathName>>>,
 }
 
@@ -40,9 +42,9 @@ struct Snapshots {
 #[derive(Debug)]
 struct PathName {
     pin: usize,
-    /// Where it ends in the path.
+    /// The offset at which the name ends in the path.
     end: usize,
-    /// What had the name at the instant of the snapshot.
+    /// The inode that had the name at the instant of the snapshot.
     target: OnceCell<Option<InodeId>>,
 }
 
@@ -51,7 +53,8 @@ impl Keepers {
         Keepers::default().renewed(pins)
     }
 
-    /// For a later reading. If it has the same snapshots, their ways are not asked for again.
+    /// Creates the `Keepers` for a later reading. If the snapshots are unchanged, the cached paths to them
+    /// are reused.
     pub(crate) fn renewed(
         &self,
         pb::ListPinsReply { pins, read_at, is_partial, purge_fence, objects_locked_until }: pb::ListPinsReply,
@@ -71,32 +74,33 @@ impl Keepers {
         }
     }
 
-    /// All snapshots, by directory and name.
+    /// Returns all pins (snapshots), sorted by directory and name.
     pub fn pins(&self) -> &[pb::Pin] {
         &self.snapshots.pins
     }
 
-    /// When the snapshots were read.
+    /// Returns when the snapshots were read.
     pub fn read_at(&self) -> Time {
         self.read_at
     }
 
-    /// No snapshot of "now" that is missing here has what died until then (GC-14).
+    /// Returns the purge fence: no snapshot of "now" that is missing from this reading contains entries that
+    /// died up to this time (GC-14).
     pub(crate) fn purge_fence(&self) -> Time {
         self.purge_fence
     }
 
-    /// Whether any file of the cluster may be locked until a date.
+    /// Returns whether any file in the cluster may be locked until a date.
     pub(crate) fn has_object_locks(&self) -> bool {
         self.has_object_locks
     }
 
-    /// Whether there may be snapshots that this user cannot see.
+    /// Returns whether there may be snapshots that this user cannot see.
     pub(crate) fn is_partial(&self) -> bool {
         self.is_partial
     }
 
-    /// What a removal says of the snapshots, so that their instants stay readable.
+    /// Returns the snapshot instants to send with a removal, so that they stay readable.
     pub(crate) fn removal(&self) -> Option<pb::Removal> {
         // Many snapshots have the same instant.
         let instants: BTreeSet<u64> = self.pins().iter().map(|pin| pin.instant).collect();
@@ -104,12 +108,14 @@ impl Keepers {
         (!pinned.is_empty()).then(|| pb::Removal { pinned, ..pb::Removal::default() })
     }
 
-    /// The rule for the dead entries of a directory. `grace_ns` is how long everything is kept after its death.
+    /// Returns the retention rule for the dead entries of a directory. `grace_ns` is how long everything is
+    /// kept after its death.
     pub async fn rule(&self, upkeep: &Upkeep, directory: InodeId, grace_ns: u64) -> Result<Rule> {
         self.with_places(upkeep, directory, |places| places.rule(directory, self.pins(), grace_ns)).await
     }
 
-    /// Whether a dead entry is a former name of a directory with its own versioning. S3 finds the predecessors of a bucket by these.
+    /// Returns whether a dead entry is a former name of a directory with its own versioning. S3 uses these
+    /// entries to find the predecessors of a bucket.
     pub async fn leads_to_versions(&self, upkeep: &Upkeep, entry: &pb::Entry) -> Result<bool> {
         let target = InodeId(entry.target);
         if !target.is_directory() || !entry.at_key().has_left {
@@ -127,7 +133,7 @@ impl Keepers {
         self.with_places(upkeep, directory, |places| places.expire_values(directory)).await
     }
 
-    /// Calls `look` when all places of a directory are known.
+    /// Fetches all current and former ancestors of a directory, and then calls `look` with them.
     pub(crate) async fn with_places<T>(
         &self,
         upkeep: &Upkeep,
@@ -148,7 +154,7 @@ impl Keepers {
         }
     }
 
-    /// The ways from the root to all snapshots. The first call asks the shards for them.
+    /// Returns the paths from the root to all snapshots. The first call fetches them from the shards.
     pub fn ways<'a>(&'a self, upkeep: &'a Upkeep) -> BoxFuture<'a, Result<&'a Ways>> {
         Box::pin(self.once(&self.snapshots.ways, async move {
             let mut ways = Ways::new(self.pins());
@@ -162,7 +168,7 @@ impl Keepers {
         }))
     }
 
-    /// Fills `cell` with the answer to `ask`, unless an earlier question has failed.
+    /// Fills `cell` with the result of `ask`, unless an earlier request has failed.
     async fn once<'a, T>(
         &self,
         cell: &'a OnceCell<T>,
@@ -177,7 +183,7 @@ impl Keepers {
         .await
     }
 
-    /// The snapshot that is reached through a dead entry (GC-9).
+    /// Returns the snapshot that is reached through a dead entry (GC-9).
     pub fn pin_behind<'a>(
         &'a self,
         upkeep: &'a Upkeep,
@@ -191,7 +197,8 @@ impl Keepers {
             if let Some(pin) = self.ways(upkeep).await?.pin(entry) {
                 return Ok(Some(pin));
             }
-            // The path under which a snapshot was made is another way if it leads through a link.
+            // If the path under which a snapshot was created leads through a symbolic link, it is an
+            // additional route to the snapshot.
             let names = self.snapshots.names.get_or_init(|| path_names(self.pins()));
             for name in names.get(&entry.name[..]).into_iter().flatten() {
                 let pin = &self.pins()[name.pin];
@@ -211,7 +218,7 @@ impl Keepers {
         })
     }
 
-    /// The snapshot that has a dead entry, or is reached through it.
+    /// Returns the snapshot that contains a dead entry, or is reached through it.
     pub(super) async fn pin_of(
         &self,
         upkeep: &Upkeep,

@@ -1,4 +1,5 @@
-//! Requests about shared contents: loans, the nameless files that they keep, and the versions that writers have marked.
+//! Requests about shared contents: loans (references to ranges of other files), the nameless files that loans
+//! keep, and the versions that writers have marked.
 
 use eggs_proto::limits::BATCH_OPS_MAX;
 use eggs_proto::pb::{write_op, write_result};
@@ -10,7 +11,7 @@ use crate::error::{ClientError, Result, if_found};
 use crate::upkeep::Upkeep;
 
 impl Upkeep {
-    /// Ends loans of files of a shard. Returns how many nameless files were purged with them.
+    /// Ends loans of files on a shard. Returns how many nameless files were purged as a result.
     pub async fn return_loans(&self, shard: ShardId, op: pb::ReturnLoans) -> Result<u64> {
         match self.write(shard, write_op::Op::ReturnLoans(op)).await? {
             write_result::Result::Collect(reply) => Ok(reply.files),
@@ -18,12 +19,13 @@ impl Upkeep {
         }
     }
 
-    /// Tells a shard that loans of its garbage were returned.
+    /// Notifies a shard that the loans of its garbage files have been returned.
     pub async fn forget_loans(&self, shard: ShardId, op: pb::ForgetGarbage) -> Result<()> {
         self.write(shard, write_op::Op::ForgetGarbage(op)).await.map(drop)
     }
 
-    /// The files after `after` that borrow from a file. `None`: it is gone.
+    /// Lists the files after `after` that borrow from `lender`. Returns `None` if the lender no longer
+    /// exists.
     pub async fn borrowers(
         &self,
         lender: InodeId,
@@ -34,12 +36,14 @@ impl Upkeep {
         if_found(self.client.shared.ask_about(lender, op).await)
     }
 
-    /// Those of these files that were purged and stay for their borrowers, each with the bytes that it stores.
+    /// Returns the subset of `files` that were purged but are kept for their borrowers, each with the number
+    /// of bytes that it stores.
     pub async fn nameless(&self, files: Vec<InodeId>) -> Result<Vec<(InodeId, u64)>> {
         self.own_sizes(files, |file| file.nameless).await
     }
 
-    /// Those of the files that exist and are `wanted`, each with the bytes of its own spans. Hard links are left out.
+    /// Returns the subset of `files` that exist and match `wanted`, each with the size of its own spans. Hard
+    /// links are left out.
     pub async fn own_sizes(
         &self,
         mut files: Vec<InodeId>,
@@ -59,7 +63,7 @@ impl Upkeep {
         Ok(sizes)
     }
 
-    /// The marked versions of a shard after `after`, in the order of their ids.
+    /// Lists the marked versions of a shard after `after`, sorted by id.
     pub async fn marked_of_shard(
         &self,
         shard: ShardId,
@@ -71,7 +75,7 @@ impl Upkeep {
         Ok(page)
     }
 
-    /// Takes the marks off versions of a shard.
+    /// Clears the marks of versions on a shard.
     pub async fn unmark(&self, shard: ShardId, files: Vec<u64>) -> Result<()> {
         for files in files.chunks(BATCH_OPS_MAX) {
             self.write(
@@ -83,9 +87,10 @@ impl Upkeep {
         Ok(())
     }
 
-    /// Whether a version that was made at this time is known to be dead under the name that it was published with.
+    /// Returns whether a version that was created at `made_at` is known to be dead under the name with which
+    /// it was published.
     pub async fn has_died(&self, marked: &pb::MarkedFile, made_at: Time) -> Result<bool> {
-        // Only versions that were replaced while it was written come before it.
+        // Only versions that were replaced while this version was being written precede it in the listing.
         const DEATHS: u32 = 16;
         let op = pb::List {
             directory: marked.directory,
@@ -101,10 +106,10 @@ impl Upkeep {
             .is_some_and(|page| page.entries.iter().any(|entry| entry.owned && entry.target == marked.file)))
     }
 
-    /// The directory whose policies a marked version was written with.
+    /// Returns the directory with whose policies a marked version was written.
     ///
     /// # Errors
-    /// `NotFound`: it was removed, so what it has inherited is not known.
+    /// `NotFound` if the directory was removed, so that its inherited policies are unknown.
     pub async fn directory_of_mark(&self, marked: &pb::MarkedFile) -> Result<Directory> {
         let directory = InodeId(marked.directory);
         if self.client.stat_inode(directory).await?.parent.is_none_or(InodeId::is_null) {
@@ -113,7 +118,7 @@ impl Upkeep {
         self.client.directory_inode(directory).await
     }
 
-    /// Runs one operation. A refusal is an error.
+    /// Runs one write operation on a shard, and converts a rejection into an error.
     pub(crate) async fn write(&self, shard: ShardId, op: write_op::Op) -> Result<write_result::Result> {
         match self.client.shared.shard_write(shard, vec![op]).await?.pop().and_then(|result| result.result) {
             Some(write_result::Result::Error(error)) => {

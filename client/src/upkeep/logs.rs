@@ -6,7 +6,7 @@ use crate::error::{ClientError, Result};
 use crate::upkeep::Upkeep;
 
 impl Upkeep {
-    /// Asks the leader of `group`, which must be the first group of the request.
+    /// Sends the request to the leader of `group`, which must be the first group in the request.
     pub async fn read_log(&self, group: GroupId, op: pb::ReadLog) -> Result<pb::ReadLogReply> {
         match group.shard() {
             Some(shard) => self.client.shared.ask_shard(shard, op).await,

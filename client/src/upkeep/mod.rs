@@ -1,5 +1,6 @@
-//! What the janitor asks for, and tools that judge a cluster as the janitor does: files by shard and by disk, single
-//! blocks, trial files, and the dead entries that nothing keeps any more. Other programs need nothing of it.
+//! Maintenance calls for the janitor, and for tools that assess a cluster as the janitor does: files by shard
+//! and by disk, single blocks, trial files, and the dead entries that are no longer needed. Other programs do
+//! not need this module.
 
 mod areas;
 mod claims;
@@ -42,19 +43,19 @@ pub use shards::Placement;
 /// The name of [`Unpropagated`] in 0.3.0.
 pub type Untold = Unpropagated;
 
-/// The janitor's calls. Nearly all of them need [`crate::Options::secret`].
+/// The janitor's maintenance calls. Nearly all of them require [`crate::Options::secret`].
 #[derive(Debug, Clone)]
 pub struct Upkeep {
     client: Client,
 }
 
 impl Upkeep {
-    /// With the connections of `client`.
+    /// Creates a handle that shares the connections of `client`.
     pub fn new(client: &Client) -> Upkeep {
         Upkeep { client: client.clone() }
     }
 
-    /// Whether the client has the cluster secret.
+    /// Returns whether the client has the cluster secret.
     pub fn has_secret(&self) -> bool {
         self.client.shared.options.secret.is_some()
     }

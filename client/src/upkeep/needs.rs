@@ -1,4 +1,4 @@
-//! Gathers the facts by which [`eggs_client_core::needs`] decides whether a dead entry may go.
+//! Gathers the facts that [`eggs_client_core::needs`] uses to decide whether a dead entry may be removed.
 
 use eggs_client_core::needs::{DeadName, Version};
 use eggs_proto::retention::ALL_VERSIONS;
@@ -9,7 +9,8 @@ use crate::error::{Result, if_found};
 use crate::upkeep::{Keepers, Upkeep};
 
 impl Keepers {
-    /// The facts about a dead entry of `directory`, with its `older` names. The caller has judged or overrides its own retention.
+    /// Gathers the facts about a dead entry of `directory`, including its `older` names. The caller has
+    /// already evaluated the entry's own retention, or overrides it.
     pub fn version<'a>(
         &'a self,
         upkeep: &'a Upkeep,
@@ -28,7 +29,7 @@ impl Keepers {
         })
     }
 
-    /// The dead entries that the inode of a living or dead entry had before, newest first.
+    /// Returns the dead entries that the inode of a living or dead entry had before, newest first.
     pub fn older_names<'a>(
         &'a self,
         upkeep: &'a Upkeep,
@@ -52,7 +53,8 @@ impl Keepers {
 }
 
 impl Upkeep {
-    /// The attributes of the file that a listed entry owns. Only a file of another shard costs a request.
+    /// Returns the attributes of the file that a listed entry owns. A request is needed only for a file on
+    /// another shard.
     pub async fn owned_file(&self, entry: &pb::Entry) -> Result<Option<pb::Attributes>> {
         let target = InodeId(entry.target);
         match &entry.attributes {

@@ -1,4 +1,4 @@
-//! The path of a directory that is known by its inode, living or deleted.
+//! Finds the path of a living or deleted directory, given its inode.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -11,14 +11,15 @@ use parking_lot::Mutex;
 use crate::error::Result;
 use crate::upkeep::Upkeep;
 
-/// Names are remembered for this long, and no more of them.
+/// How long the name of a deleted directory is cached. `REMEMBERED_MAX` limits the number of cached names.
 const REMEMBERED_FOR: Duration = Duration::from_secs(5);
 const REMEMBERED_MAX: usize = 16_384;
 
 /// The directory and the name of the entry that owns a directory.
 type Owner = (InodeId, bytes::Bytes);
 
-/// The recent names of deleted directories. Without them, the paths of a tree that is purged would cost the square of its depth.
+/// A cache of the last names of deleted directories. Without it, finding the paths in a tree that is being
+/// purged would take time quadratic in its depth.
 #[derive(Debug, Default)]
 #[doc(hidden)]
 pub struct DeletedNames(Mutex<HashMap<InodeId, (Owner, Instant)>>);
@@ -37,19 +38,19 @@ impl DeletedNames {
         if names.len() >= REMEMBERED_MAX {
             names.clear();
         }
-        // A copy, because the name is part of a whole reply.
+        // Copy the name, because it shares its buffer with the whole reply.
         names.insert(directory, ((*parent, name.to_vec().into()), Instant::now()));
     }
 }
 
 impl Upkeep {
-    /// Where a directory is, or where it was when it was deleted. This takes two requests for each level. If the path cannot be followed to
-    /// the root, it begins with an inode.
+    /// Returns the path of a directory, or its last path if it was deleted. This takes two requests for each
+    /// level. If the path cannot be followed to the root, it begins with an inode number.
     pub fn path_of(&self, directory: InodeId) -> BoxFuture<'_, Result<Vec<u8>>> {
         Box::pin(async move { self.path_by(directory, &DeletedNames::default()).await })
     }
 
-    /// The same with the names that earlier calls have found.
+    /// Like `path_of`, but reuses the names that earlier calls have cached in `deleted`.
     #[doc(hidden)]
     pub fn path_by<'a>(
         &'a self,

@@ -1,7 +1,8 @@
-//! The folder `backup` of a disk or a bucket, through its block service.
+//! Access to the folder `backup` of a disk or a bucket, through its block service.
 //!
-//! Block services answer these requests only to daemons. So a place has a connection of its own, which is always encrypted and shows the
-//! pass that follows from the cluster secret, also in an open cluster.
+//! Block services accept these requests only from daemons. A place (backup location) therefore has its own
+//! connection, which is always encrypted and presents the pass (access token) derived from the cluster
+//! secret, even in an open cluster.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -22,39 +23,40 @@ use crate::contents::blocks;
 use crate::upkeep::Upkeep;
 use crate::{Client, ClusterSecret};
 
-/// How long one attempt may take. No further one begins after this time. The service of a bucket repeats its own requests meanwhile.
+/// Timeout of one attempt, and the time after which no further attempt is started. The limit for a bucket is
+/// longer, because its service retries its own requests in the meantime.
 const DISK_PATIENCE: Duration = Duration::from_secs(30);
 const BUCKET_PATIENCE: Duration = Duration::from_secs(120);
-/// The attempts for one request, beside one for each further host of a bucket.
+/// Number of attempts for one request. A bucket gets one more attempt for each additional host.
 const ATTEMPTS: usize = 4;
 const PAUSE_MIN: Duration = Duration::from_millis(200);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// A place of backups in a running cluster. Clones share their connection.
+/// A place (disk or bucket) that stores backups in a running cluster. Clones share their connection.
 #[derive(Debug, Clone)]
 pub struct ServedPlace {
     client: Client,
     service: BlockServiceId,
-    /// The host that was asked last, and the connection to it.
+    /// The most recently used host, and the connection to it.
     last: Arc<Mutex<Option<(String, Channel)>>>,
 }
 
 /// Why an attempt has failed.
 enum Failure {
-    /// Another attempt, or another host of a bucket, may succeed.
+    /// A transient failure: another attempt, or another host of a bucket, may succeed.
     Passing(String),
     Lasting(PlaceError),
 }
 
 impl Upkeep {
-    /// The backups on a disk or in a bucket. Sends no request.
+    /// Returns a handle to the backups on a disk or in a bucket. Sends no request.
     pub fn backup_place(&self, id: BlockServiceId) -> ServedPlace {
         ServedPlace { client: self.client.clone(), service: id, last: Arc::default() }
     }
 }
 
 impl ServedPlace {
-    /// Every request may be repeated, since files never change.
+    /// Sends a request, with retries. Every request is safe to repeat, because backup files never change.
     fn ask(&self, op: Op) -> BoxFuture<'_, Result<pb::BackupFilesReply, PlaceError>> {
         Box::pin(async move {
             let shared = &self.client.shared;
@@ -75,7 +77,8 @@ impl ServedPlace {
                     Err(Failure::Passing(why)) => why,
                 };
                 failures += 1;
-                // A host of a bucket that was silent all that time does not keep the next one from being asked.
+                // Try a second host of a bucket even if the first host was unresponsive for the whole
+                // timeout.
                 let is_late = began.elapsed() >= patience && failures >= hosts.len().min(2);
                 if is_late || failures >= ATTEMPTS + hosts.len().saturating_sub(1) {
                     return Err(PlaceError::Failed(why));
@@ -86,7 +89,7 @@ impl ServedPlace {
         })
     }
 
-    /// The host that was asked last, or after a failure the next one.
+    /// Returns the most recently used host, or the next host after a failure.
     fn choose<'a>(&self, hosts: &[&'a str], failures: usize) -> Option<&'a str> {
         let last = self.last.lock().as_ref().and_then(|(last, _)| hosts.iter().position(|host| host == last));
         let index = last.map_or(0, |last| last + usize::from(failures > 0));

@@ -1,12 +1,12 @@
-//! Finds out whether blocks are on their disks, without reading them whole.
+//! Checks whether blocks are present on their disks, without reading them in full.
 
 use eggs_proto::pb;
 
 use crate::upkeep::{BlockVerdict, Upkeep};
 
 impl Upkeep {
-    /// Reads the last byte of each block. The results are in the order of the blocks. For objects in a bucket,
-    /// [`Upkeep::check_blocks`] is cheaper.
+    /// Reads the last byte of each block. The results are in the order of the blocks. For objects in a
+    /// bucket, [`Upkeep::check_blocks`] is cheaper.
     pub async fn find_blocks(&self, blocks: &[pb::ExpectedBlock]) -> Vec<BlockVerdict> {
         let last_byte = |block: &pb::ExpectedBlock| pb::BlockRange {
             block_service: block.block_service,

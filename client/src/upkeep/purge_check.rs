@@ -1,4 +1,5 @@
-//! Finds what a purge must spare. A client that sees everything does so itself, and the registry does it for users with grants (GC-13).
+//! Determines which entries a purge must spare. A client that can see everything runs this check itself, and
+//! the registry runs it for users with grants (GC-13).
 
 use std::collections::btree_map::Entry as Slot;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,31 +15,33 @@ use tokio::sync::Mutex;
 use crate::error::{Refusal, Result, if_found};
 use crate::upkeep::{Keepers, Upkeep};
 
-/// Entries whose facts are gathered at the same time.
+/// Maximum number of entries whose facts are gathered concurrently.
 const CHECKED_AT_ONCE: usize = 16;
 
-/// The commands that remove snapshots, by directory and name. Each costs a lookup, and one snapshot keeps many entries.
+/// A cache of the commands that remove snapshots, keyed by directory and name. Building a command costs a
+/// lookup, and one snapshot keeps many entries.
 type Commands = Mutex<BTreeMap<(u64, String), String>>;
 
-/// The entries of one directory share those above it.
+/// A cache of directory locations. The entries of one directory share the same ancestors.
 type Places = Mutex<BTreeMap<InodeId, pb::DirectoryPlaces>>;
 
-/// One check of some entries.
+/// The context for checking which entries of a purge are still needed.
 pub(crate) struct PurgeCheck<'a> {
     pub upkeep: &'a Upkeep,
     pub keepers: &'a Keepers,
-    /// As in [`pb::CheckPurge`].
+    /// Number of hard links that the purge covers, as in [`pb::CheckPurge`].
     pub links: u32,
-    /// As in [`crate::Client::purge_within`].
+    /// The top directory of the purge, as in [`crate::Client::purge_within`].
     pub top: Option<InodeId>,
-    /// Those of the user who purges, if the check is made for another one.
+    /// The grants of the purging user, if the check runs on that user's behalf.
     pub grants: Option<&'a [pb::Grant]>,
-    /// The snapshots that the answer may name.
+    /// The snapshots that the reply may name.
     pub visible: &'a [pb::Pin],
 }
 
 impl Upkeep {
-    /// Answers for a user with grants, by the snapshots as they are now. The answer names only those that are `visible`.
+    /// Checks a purge on behalf of a user with grants, against the current snapshots. The reply names only
+    /// the `visible` snapshots.
     pub fn check_purge<'a>(
         &'a self,
         op: &'a pb::CheckPurge,
@@ -56,7 +59,8 @@ impl Upkeep {
         })
     }
 
-    /// Answers for an admin of the cluster, who may override all snapshots but the locked ones among `all` (BK-7).
+    /// Checks a purge on behalf of a cluster admin, who may override every snapshot in `all` except the
+    /// locked ones (BK-7).
     pub fn check_locks<'a>(
         &'a self,
         entries: &'a [pb::DeadEntry],
@@ -86,7 +90,7 @@ impl PurgeCheck<'_> {
         let commands = Commands::default();
         let places = Places::default();
         for (directory, asked) in directories {
-            // To a user, foreign directories have no entries.
+            // Directories that the user may not read appear to have no entries.
             let listed = if directory.is_directory() && self.role_in(directory).await? >= Role::Reader {
                 self.list(directory, &asked).await?
             } else {
@@ -110,7 +114,8 @@ impl PurgeCheck<'_> {
         Ok(spared)
     }
 
-    /// Returns the entries that stay because `publish` has replaced them elsewhere. The registry does not know the path of a purge.
+    /// Returns the entries that must stay because `publish` replaced them elsewhere. The client checks this,
+    /// because the registry does not know the path of a purge.
     pub async fn replaced(&self, entries: &[pb::DeadEntry]) -> Result<Vec<pb::Spared>> {
         let mut replaced = Vec::new();
         for asked in entries.chunk_by(|one, next| one.directory == next.directory) {
@@ -125,7 +130,8 @@ impl PurgeCheck<'_> {
         Ok(spared)
     }
 
-    /// Reads entries of one directory. Those that follow each other share a request. One without a time of death is a living one.
+    /// Reads the requested entries of one directory. Consecutive entries share a request. An entry without a
+    /// time of death is a living entry.
     async fn list(&self, directory: InodeId, asked: &[&pb::DeadEntry]) -> Result<Vec<pb::Entry>> {
         let mut left: BTreeSet<_> = asked.iter().map(|entry| (entry.name.clone(), entry.died_at)).collect();
         let mut found = Vec::new();
@@ -150,12 +156,12 @@ impl PurgeCheck<'_> {
         Ok(found)
     }
 
-    /// How many hard links outside the purge lead to the versions in `directory`.
+    /// Returns how many hard links outside the purge point to the versions in `directory`.
     async fn other_links(&self, directory: InodeId, listed: &[pb::Entry]) -> Result<u32> {
         let client = &self.upkeep.client;
         let versions = if directory.is_anchor() { listed } else { &[] };
         for version in versions {
-            // At an instant, the number of a file's links includes the deleted ones.
+            // Stat at an explicit instant, so that the file's link count includes deleted links.
             let stat = pb::Stat { inode: version.target, at: client.now().0 };
             let reply = if_found(client.shared.ask_about(InodeId(version.target), stat).await)?;
             if let Some(linked) = reply.and_then(|reply| reply.attributes?.linked) {
@@ -165,7 +171,8 @@ impl PurgeCheck<'_> {
         Ok(0)
     }
 
-    /// Checks entries of one inode. The newest comes first, so that the names before it are read once for all.
+    /// Checks entries of one inode. The newest entry is checked first, so that the older names are read only
+    /// once.
     async fn check(
         &self,
         directory: InodeId,
@@ -199,7 +206,8 @@ impl PurgeCheck<'_> {
         Ok(spared)
     }
 
-    /// The names before an entry, if any of them can keep it from this user.
+    /// Returns the former names of an entry, or nothing if none of them could prevent this user from purging
+    /// it.
     async fn older_names(&self, directory: InodeId, entry: &pb::Entry) -> Result<Vec<DeadName>> {
         let has_older_pin = self.keepers.pins().iter().any(|pin| pin.instant < entry.created_at);
         if self.grants.is_none() && self.subtree().is_none() && !has_older_pin && !is_replaced(entry) {
@@ -216,12 +224,12 @@ impl PurgeCheck<'_> {
         Ok(names)
     }
 
-    /// Adds the facts about the place where `publish` has replaced a version, if it has.
+    /// Adds the facts about the location at which `publish` replaced a version, if it did.
     async fn locate_published(&self, version: &mut Version) -> Result<()> {
         let Some(index) = version.published_name() else { return Ok(()) };
         let published = &mut version.older[index];
         if !version.name.owned && self.is_purged(InodeId(published.entry.target)).await? {
-            // Its names lead nowhere.
+            // The target was purged, so its former names no longer point to anything.
             published.kept_until = None;
         } else if let Some(top) = self.top {
             // The same purge may have removed the directory just now.
@@ -231,12 +239,12 @@ impl PurgeCheck<'_> {
         Ok(())
     }
 
-    /// The top of a purge that covers a directory, but not everything.
+    /// Returns the top of the purge, if it covers a subtree rather than the whole filesystem.
     fn subtree(&self) -> Option<InodeId> {
         self.top.filter(|&top| !top.is_null() && top != InodeId::ROOT)
     }
 
-    /// Adds the facts about the keys of which the file of an entry is a version.
+    /// Adds the facts about the S3 keys of which the entry's file is a version.
     async fn locate_keys(&self, version: &mut Version, entry: &pb::Entry, places: &Places) -> Result<()> {
         let directory = version.name.directory;
         let Some(top) = self.subtree().filter(|_| !directory.is_anchor()) else { return Ok(()) };
@@ -249,7 +257,8 @@ impl PurgeCheck<'_> {
         Ok(())
     }
 
-    /// Whether a name became a version at a path that the purge does not have. A directory with its own `versioning` takes its keys along.
+    /// Returns whether a name became a version at a path outside the purge. A directory with its own
+    /// `versioning` takes its keys along when it moves.
     async fn is_key_outside(&self, name: &DeadName, top: InodeId, places: &Places) -> Result<bool> {
         let Some(since) = name.version_since else { return Ok(false) };
         let mut places = places.lock().await;
@@ -275,7 +284,7 @@ impl PurgeCheck<'_> {
         }
     }
 
-    /// Whether a purge of `top` visits a living or deleted directory.
+    /// Returns whether a purge of `top` visits the living or deleted `directory`.
     async fn is_within(&self, directory: InodeId, top: InodeId) -> Result<bool> {
         let mut lineage = Lineage::of(directory);
         while let Some(here) = lineage.missing_below(top) {
@@ -284,7 +293,8 @@ impl PurgeCheck<'_> {
         Ok(lineage.is_within(top) == Some(true))
     }
 
-    /// Whether the user may purge in a directory. The same purge may have removed it just now.
+    /// Returns whether the user may purge in a directory. The same purge may have removed the directory just
+    /// now.
     async fn covers(&self, directory: InodeId) -> Result<bool> {
         Ok(self.role_in(directory).await? >= Role::Admin
             || self.upkeep.attributes_of(directory).await?.is_none())
@@ -296,13 +306,15 @@ impl PurgeCheck<'_> {
         Ok(granted(grants, &found.unwrap_or_default().areas))
     }
 
-    /// What `snapshot rm` takes for the directory of a snapshot: its path, or its inode if the path could mean another directory.
+    /// Returns the directory argument of `snapshot rm` for a snapshot: its path, or its inode if the path
+    /// could refer to another directory.
     async fn directory_of(&self, pin: &pb::Pin) -> String {
         let inode = InodeId(pin.directory);
         let is_namesake = |other: &pb::Pin| {
             other.name == pin.name && other.path == pin.path && other.directory != pin.directory
         };
-        // A policy's snapshot has no path, and one with escapes cannot be typed as it is stored.
+        // A snapshot created by a policy has no path, and a path with escapes cannot be typed as it is
+        // stored.
         if pin.path.is_empty() || pin.path.contains('\\') || self.visible.iter().any(is_namesake) {
             return inode.to_string();
         }
@@ -362,7 +374,7 @@ fn is_same(entry: &pb::Entry, asked: &pb::DeadEntry) -> bool {
     entry.died_at == asked.died_at && entry.target == asked.target && entry.name == asked.name
 }
 
-/// Removes a snapshot.
+/// Returns the shell command that removes a snapshot.
 fn command(name: &str, directory: &str) -> String {
     let plain = |letter: char| letter.is_ascii_alphanumeric() || "._-+,:@%/".contains(letter);
     let quoted = |word: &str| {

@@ -1,7 +1,8 @@
-//! Single blocks, for programs that repair: reads one whole or computes it from the others, writes one
-//! elsewhere, checks many, and erases many.
+//! Operations on single blocks, for repair programs: reading a whole block or reconstructing it from the
+//! others, writing a block elsewhere, and checking or erasing blocks in batches.
 //!
-//! Memory: a block (at most 128 MiB; with the default policies 16 MiB) and two rounds of [`ROUND_BYTES`].
+//! Memory use is one block (at most 128 MiB; 16 MiB with the default policies) and two rounds of
+//! [`ROUND_BYTES`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +21,8 @@ use crate::error::{ClientError, Result};
 use crate::types::Span;
 use crate::upkeep::Upkeep;
 
-/// Bytes fetched at once to compute a part of a block, from all blocks together.
+/// Total number of bytes, across all source blocks, that are fetched in one round to reconstruct part of a
+/// block.
 const ROUND_BYTES: usize = 8 << 20;
 const ROUNDS_IN_FLIGHT: usize = 2;
 
@@ -34,15 +36,15 @@ fn layout_of(span: &Span) -> Option<Layout> {
 /// The result of checking a block.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BlockVerdict {
-    /// The block is there, and right.
+    /// The block is present and intact.
     Right,
-    /// The block service does not have the block any more.
+    /// The block service no longer has the block.
     Missing,
-    /// What is there is not what was written.
+    /// The stored data differs from what was written.
     Corrupt,
-    /// The block service cannot give the block, for example because the disk is lost.
+    /// The block service cannot return the block, for example because the disk is lost.
     Refused(String),
-    /// There was no answer.
+    /// The block service did not respond.
     Unknown(String),
 }
 
@@ -60,12 +62,13 @@ impl From<Result<(), FetchFailure>> for BlockVerdict {
 }
 
 impl Upkeep {
-    /// Reads one whole block of a span, in pieces: from where it is, or computed from the others. Every cell
-    /// is checked against the span's CRCs. Block services that do not answer are tried again for `patience`.
+    /// Reads one whole block of a span, in pieces, either from its block service or by reconstructing it from
+    /// the other blocks. Every cell is checked against the span's CRCs. Unresponsive block services are
+    /// retried for `patience`.
     ///
     /// # Errors
-    /// [`ClientError::DataLost`] if too few of the other blocks are there, [`ClientError::Unreachable`] if
-    /// more may be on block services that do not answer.
+    /// - [`ClientError::DataLost`] if too few of the other blocks exist.
+    /// - [`ClientError::Unreachable`] if more blocks may be on block services that do not respond.
     pub async fn read_block(
         &self,
         file: InodeId,
@@ -100,30 +103,33 @@ impl Upkeep {
         Ok(pieces)
     }
 
-    /// Writes a block where the shard has placed it. Returns the proof once the block is durable. Fails at once if the host is silent.
+    /// Writes a block where the shard has placed it. Returns the proof once the block is durable. Fails
+    /// immediately if the host is unresponsive.
     pub async fn write_placed(&self, placed: &pb::PlacedBlock, pieces: Vec<Bytes>) -> Result<Bytes, String> {
         let block = WriteBlock::placed(placed, 1);
         let shared = &self.client.shared;
         shared.unless_silent(block.service, shared.write_block(&block, &pieces)).await
     }
 
-    /// The disks of a slow host, if the span can do without it.
+    /// Returns the disks of a slow host, if the span can do without that host.
     pub fn slow_disks(&self, span: &Span) -> Vec<u64> {
         layout_of(span).map(|layout| self.client.shared.slow_disks(layout)).unwrap_or_default()
     }
 
-    /// A block of the span takes far too long to reach a disk. Returns whether its host is among the [`Upkeep::slow_disks`] now.
+    /// Records that writing a block of the span to `disk` is taking far too long. Returns whether the disk's
+    /// host is now among the [`Upkeep::slow_disks`].
     pub fn note_slow(&self, span: &Span, disk: eggs_proto::BlockServiceId) -> bool {
         layout_of(span).is_some_and(|layout| self.client.shared.note_slow(disk, layout))
     }
 
-    /// From now on, block services do not count the requests of this client as those of users, and it pings less often.
+    /// Marks this client as a background client. Block services no longer count its requests as user traffic,
+    /// and it pings less often.
     pub fn work_in_background(&self) {
         self.client.shared.is_upkeep.store(true, std::sync::atomic::Ordering::Relaxed);
         self.client.shared.connect_again();
     }
 
-    /// The counts of the daemon that has a disk. `None` if it does not answer.
+    /// Returns the load counters of the daemon that serves a disk, or `None` if it does not respond.
     pub async fn load_of(&self, disk: eggs_proto::BlockServiceId) -> Option<pb::BlockStatsReply> {
         let shared = &self.client.shared;
         let mut service = crate::contents::blocks::client(shared.map().service(disk)?.bulk.clone());
@@ -132,12 +138,12 @@ impl Upkeep {
         reply.ok().map(tonic::Response::into_inner)
     }
 
-    /// Has blocks checked where they are. The results are in the order of the blocks.
+    /// Asks the block services to check blocks in place. The results are in the order of `blocks`.
     pub async fn check_blocks(&self, blocks: Vec<pb::ExpectedBlock>) -> Vec<BlockVerdict> {
         self.client.shared.check_many(blocks).await.into_iter().map(BlockVerdict::from).collect()
     }
 
-    /// Erases blocks. Returns the proof of each, or why there is none, in the order of the blocks.
+    /// Erases blocks. Returns a proof of erasure or an error for each block, in the order of `blocks`.
     pub async fn erase_blocks(&self, blocks: Vec<pb::EraseBlock>) -> Vec<Result<Bytes, String>> {
         self.client.shared.erase_many(blocks).await
     }

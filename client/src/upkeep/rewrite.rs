@@ -1,4 +1,5 @@
-//! Stores the contents of a published file again, in plain spans, and decides whether that would change how they are stored.
+//! Rewrites the contents of a published file as plain spans, and determines whether a rewrite would change
+//! how they are stored.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
@@ -15,23 +16,25 @@ use crate::types::{CreateOptions, Span};
 use crate::upkeep::Upkeep;
 use crate::{Directory, FileReader, FileStream, FileWriter};
 
-/// Shorter holes are stored as bytes, because a hole costs two spans.
+/// Minimum size of a hole that a rewrite preserves. Shorter holes are stored as bytes, because a hole costs
+/// two spans.
 const HOLE_BYTES_MIN: u64 = 64 << 10;
 
-/// How a rewrite would change the way in which bytes are stored.
+/// How a rewrite would change the way in which a file's data is stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Change {
     Nothing,
     Layout,
-    /// Some of them would survive the loss of fewer disks.
+    /// Some of the data would tolerate fewer disk failures.
     LessParity,
 }
 
 impl Upkeep {
-    /// Begins to store the contents of a file again, as the policies of the directory are. `spans_max`: how many spans its shard swaps.
+    /// Starts rewriting the contents of a file according to the policies of `directory`. `spans_max` is the
+    /// maximum number of spans that the file's shard can swap.
     ///
     /// # Errors
-    /// `TooLarge`: the file has more spans, or would have.
+    /// `TooLarge` if the file has, or would have, more than `spans_max` spans.
     pub async fn rewrite(&self, file: InodeId, directory: &Directory, spans_max: usize) -> Result<Rewrite> {
         let reader = self.client.open_inode(file).await?;
         let has = self.client.spans(file).await?.len();
@@ -44,18 +47,20 @@ impl Upkeep {
         }
         let holes = longest_holes(&reader, (spans_max - needs as usize) / 2).await?;
         let options = CreateOptions { size_hint: Some(reader.size()), ..CreateOptions::default() };
-        // A file that was moved may be on another shard than its directory. `StartEden` takes the file instead.
+        // A file that was moved may be on a different shard than its directory, so pass the file to
+        // `StartEden` instead.
         let beside = Directory { inode: file, ..directory.with_usual_parity()? };
         let writer = FileWriter::nameless(&beside, format!("inode {file}, rewritten"), &options);
         Ok(Rewrite { stream: reader.stream(0), reader, offset: 0, holes, writer })
     }
 
-    /// What the policies of the directory would change of a file without pieces.
+    /// Returns how the policies of `directory` would change the storage of a file without pieces.
     pub async fn change_of_spans(&self, file: InodeId, directory: &Directory) -> Result<Change> {
         Ok(directory.change_of_file(&self.client.spans(file).await?))
     }
 
-    /// The spans of a file that are fitted where new ones would be exact, or the reverse, each with the fit of a new one.
+    /// Returns the spans of a file that are fitted (the cluster chooses their layout) where new spans would
+    /// be exact, or the reverse. Each comes with the fit that a new span would get.
     pub async fn spans_of_other_fit(
         &self,
         file: InodeId,
@@ -69,14 +74,15 @@ impl Upkeep {
         Ok(self.client.spans(file).await?.into_iter().filter_map(with_new_fit).collect())
     }
 
-    /// Changes what the cluster may choose for a span from now on. No block moves.
+    /// Changes which layouts the cluster may choose for a span from now on. No blocks are moved.
     pub async fn set_fit(&self, file: InodeId, span: &Span, fit: pb::Fit) -> Result<()> {
         self.swap_span(file, span, pb::swap_span::Change::SetFit(fit.into())).await
     }
 
-    /// As [`Upkeep::change_of_spans`] for a file with pieces, judged by all files that it reads from. Their spans may have any sizes.
+    /// Like [`Upkeep::change_of_spans`], but for a file with pieces. All files that it reads from are
+    /// considered, and their spans may have any size.
     pub async fn change_of_pieces(&self, file: InodeId, directory: &Directory) -> Result<Change> {
-        // Writers put small changes into blocks, too.
+        // Writers store small changes in blocks too, rather than inline.
         let of_span = |span: &Span| match span.blocks {
             Some(_) => directory.change_of_span(span, Rules::never_inline),
             None => directory.change_of_span(span, Rules::storage),
@@ -84,7 +90,7 @@ impl Upkeep {
         self.fold_spans(file, true, Change::Nothing, |change, span| change.max(of_span(span))).await
     }
 
-    /// The best redundancy among the spans of a file, and of all files that it reads from.
+    /// Returns the best redundancy among the spans of a file and of all files that it reads from.
     pub async fn redundancy_of(&self, file: InodeId) -> Result<Redundancy> {
         let has_pieces = self.attributes_of(file).await?.is_some_and(|file| file.own_size.is_some());
         self.fold_spans(file, has_pieces, Redundancy::default(), Redundancy::with).await
@@ -100,7 +106,7 @@ impl Upkeep {
         let mut waiting = vec![(file, has_pieces)];
         let mut seen = BTreeSet::new();
         while let Some((file, is_passed)) = waiting.pop() {
-            // A lender goes when its borrower is restriped.
+            // A lender may be deleted when its borrower is restriped.
             let spans = if_found(self.client.spans(file).await)?.unwrap_or_default();
             sum = spans.iter().fold(sum, &add);
             if is_passed {
@@ -111,7 +117,8 @@ impl Upkeep {
         Ok(sum)
     }
 
-    /// The files that the pieces of a file name, and whether reads pass through them to others.
+    /// Returns the files that a file's pieces refer to, each with whether reads pass through it to further
+    /// files.
     pub async fn lenders(&self, file: InodeId) -> Result<BTreeSet<(InodeId, bool)>> {
         let mut offset = 0;
         let mut lenders = BTreeSet::new();
@@ -129,7 +136,7 @@ impl Upkeep {
     }
 }
 
-/// At most `count` holes of a file, the last one first.
+/// Returns the `count` longest holes of a file, in descending order of offset.
 async fn longest_holes(reader: &FileReader, count: usize) -> Result<Vec<Range<u64>>> {
     let mut end = 0;
     let mut longest = BinaryHeap::new();
@@ -148,21 +155,22 @@ async fn longest_holes(reader: &FileReader, count: usize) -> Result<Vec<Range<u6
     Ok(holes)
 }
 
-/// A file that is being stored again, at the pace of the caller that reads and writes it. If this is dropped
-/// before its end, nothing has changed.
+/// A rewrite in progress, which the caller drives by reading and writing. Dropping it before it is finished
+/// leaves the file unchanged.
 #[derive(Debug)]
 pub struct Rewrite {
     reader: FileReader,
     stream: FileStream,
-    /// Of the next byte to read.
+    /// The offset of the next byte to read.
     offset: u64,
-    /// The holes still to come, the next one last.
+    /// The remaining holes, with the next hole last.
     holes: Vec<Range<u64>>,
     writer: FileWriter,
 }
 
 impl Rewrite {
-    /// The next bytes of the file; `None` at the end. If all bytes before a hole were written, this stores the hole and skips it.
+    /// Returns the next bytes of the file, or `None` at the end. If all bytes before a hole have been
+    /// written, this stores the hole and skips it.
     pub async fn read(&mut self) -> Result<Option<Bytes>> {
         while let Some(hole) = self.holes.pop_if(|hole| hole.start == self.offset) {
             if self.writer.written() == hole.start {
@@ -179,47 +187,49 @@ impl Rewrite {
         Ok(Some(bytes))
     }
 
-    /// Stores what was read.
+    /// Stores bytes that were read.
     pub async fn write(&mut self, bytes: &[u8]) -> Result<()> {
         self.writer.write(bytes).await
     }
 
-    /// Replaces the contents of the file by what was written, without readers noticing. Returns the number of
-    /// bytes.
+    /// Replaces the contents of the file with the written data, transparently to readers. Returns the number
+    /// of bytes.
     pub async fn finish(self) -> Result<u64> {
         self.writer.replace(self.reader.inode()).await
     }
 }
 
-/// For the janitor. They are hidden, and stay on this type so that programs written for 0.1.0 compile.
+/// Methods for the janitor. They are hidden, and stay on this type so that programs written for 0.1.0 still
+/// compile.
 #[doc(hidden)]
 impl Directory {
-    /// The number of spans that a new file of `size` bytes would have here.
+    /// Returns the number of spans that a new file of `size` bytes would have in this directory.
     pub fn spans_to_store(&self, size: u64) -> u64 {
         size.div_ceil(u64::from(self.rules.span_bytes_max().max(1)))
     }
 
-    /// Whether a new file here would be stored otherwise than one of these spans: in other spans, with other
-    /// parity, in another class or in other cells.
+    /// Returns whether a new file in this directory would be stored differently from a file with `spans`:
+    /// with other span boundaries, parity, storage class or cells.
     pub fn would_store_otherwise(&self, spans: &[Span]) -> bool {
         self.change_of_file(spans) != Change::Nothing
     }
 
-    /// A rewrite must not lose parity because drives are away.
+    /// Returns this directory with its parity fixed, because a rewrite must not lose parity while drives are
+    /// offline.
     fn with_usual_parity(&self) -> Result<Directory> {
         let mut policies = self.policies().clone();
         policy::hold_parity(&mut policies);
         self.client.directory_with(self.inode, policies, &*self.text)
     }
 
-    /// Whether a span that may mix classes has all blocks on disks of one.
+    /// Returns whether a span that may mix storage classes has all its blocks on disks of `storage_class`.
     fn is_in_class(&self, blocks: &pb::Blocks, storage_class: u8) -> bool {
         let map = self.client.shared.map_at_hand();
         blocks.blocks.iter().all(|block| map.takes(BlockServiceId(block.block_service), storage_class))
     }
 
     fn change_of_file(&self, spans: &[Span]) -> Change {
-        // Only a hole and the end of the file cut a span short.
+        // A span should be short only next to a hole or at the end of the file.
         let is_short = |pair: &[Span]| {
             pair[0].size < self.rules.span_bytes_max()
                 && !pair.iter().any(is_hole)
@@ -229,7 +239,7 @@ impl Directory {
         spans.iter().map(|span| self.change_of_span(span, Rules::storage)).fold(cut, Change::max)
     }
 
-    /// Whether the policy `local` has dropped the span from the disks, or would.
+    /// Returns whether the policy `local` has dropped the span from the disks, or would do so.
     fn leaves_in_bucket(&self, span: &Span) -> bool {
         span.is_object() && pb::Tiers::of(&self.policies).drops_at().is_some()
     }
@@ -242,7 +252,7 @@ impl Directory {
         let size = span.size.min(self.rules.span_bytes_max());
         let is_same = match (&span.blocks, storage(&self.rules, size)) {
             _ if is_hole(span) || self.leaves_in_bucket(span) => return Change::Nothing,
-            // A bucket keeps its own copies.
+            // A bucket provides its own redundancy, so moving a span there does not count as losing parity.
             (Some(_), Ok(Storage::Blocks { storage_class: CLASS_CLOUD, .. }))
                 if span.storage_class != u32::from(CLASS_CLOUD) =>
             {

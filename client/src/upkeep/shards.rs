@@ -1,5 +1,5 @@
-//! What the janitor asks the shards about files and blocks: which files and blocks there are, placing copies and swapping them
-//! in, and recording what was checked and erased. Nearly all of it needs the cluster secret.
+//! The janitor's requests to the shards about files and blocks: listing them, placing copies and swapping
+//! them in, and recording what was checked and erased. Nearly all of them require the cluster secret.
 
 use eggs_proto::limits::BATCH_OPS_MAX;
 use eggs_proto::pb::{write_op, write_result};
@@ -9,11 +9,11 @@ use crate::error::{ClientError, Refusal, Result, if_found};
 use crate::types::Span;
 use crate::upkeep::Upkeep;
 
-/// A file of copies that will become blocks of a span.
+/// An eden file (unpublished file) that holds copies which will become blocks of a span.
 pub use pb::EdenReply as Placement;
 
 impl Upkeep {
-    /// Published files of a shard after `after`, living or dead, in the order of their ids.
+    /// Lists the published files of a shard after `after`, living or dead, sorted by id.
     pub async fn files_of_shard(
         &self,
         shard: ShardId,
@@ -26,7 +26,8 @@ impl Upkeep {
         Ok(page)
     }
 
-    /// Those of them that have a span which no bucket has, and whose spans are of `since` or later. Go on after the page's `looked_at`.
+    /// Lists the published files of a shard that have a span with no copy in a bucket, and whose spans date
+    /// from `since` or later. Continue after the page's `looked_at`.
     pub async fn uncopied_of_shard(
         &self,
         shard: ShardId,
@@ -40,7 +41,8 @@ impl Upkeep {
         Ok(page)
     }
 
-    /// Published files of a shard that have under-spread spans of a shape, in the order of their ids.
+    /// Lists the published files of a shard that have under-spread spans (with blocks that share a failure
+    /// domain) of the given shape, sorted by id.
     pub async fn files_of_shape(
         &self,
         shard: ShardId,
@@ -54,7 +56,7 @@ impl Upkeep {
         Ok(page)
     }
 
-    /// Files of a shard that have blocks on a block service.
+    /// Lists the files of a shard that have blocks on a block service.
     pub async fn files_of_service(
         &self,
         shard: ShardId,
@@ -79,7 +81,7 @@ impl Upkeep {
         Ok(page)
     }
 
-    /// Blocks and loans of a shard that are not needed any more.
+    /// Lists the blocks and loans of a shard that are no longer needed.
     pub async fn garbage_of_shard(
         &self,
         shard: ShardId,
@@ -93,14 +95,14 @@ impl Upkeep {
         Ok(page)
     }
 
-    /// The spans of a file that is being written. The last one may be in progress, and then not all of its
-    /// blocks are there.
+    /// Returns the spans of a file that is being written. The last span may be in progress, in which case
+    /// some of its blocks do not exist yet.
     pub async fn spans_in_writing(&self, file: InodeId) -> Result<Vec<Span>> {
         self.client.spans_of(file, true).await
     }
 
-    /// The span that contains a byte of a file; `None` if there is none, or the file is gone. With the
-    /// cluster secret, this works also for a file that is being written.
+    /// Returns the span that contains the byte at `offset`, or `None` if there is no such span or the file no
+    /// longer exists. With the cluster secret, this also works for a file that is being written.
     pub async fn span_of(&self, file: InodeId, offset: u64) -> Result<Option<Span>> {
         let in_writing = self.client.shared.options.secret.is_some();
         let op = pb::GetSpans { file: file.0, offset, limit: 1, in_writing, knows_pieces: true };
@@ -108,8 +110,8 @@ impl Upkeep {
         Ok(page.and_then(|page| page.spans.into_iter().next()))
     }
 
-    /// Places copies of blocks, for spans of files of one shard. Returns a result for each. Hosts that this client has found silent get
-    /// a copy only if no others can take it.
+    /// Places copies of blocks, for spans of files on one shard. Returns a result for each request. Hosts
+    /// that this client has found unresponsive get a copy only if no other host can accept it.
     pub async fn place_replacements(
         &self,
         shard: ShardId,
@@ -145,7 +147,7 @@ impl Upkeep {
         Ok(results.into_iter().zip(files).map(placed).collect())
     }
 
-    /// Replaces blocks by their copies.
+    /// Replaces blocks with their copies.
     pub async fn swap_blocks(&self, shard: ShardId, swaps: Vec<pb::SwapBlocks>) -> Result<Vec<Result<()>>> {
         let edens: Vec<u64> = swaps.iter().map(|swap| swap.eden).collect();
         let ops = swaps.into_iter().map(write_op::Op::SwapBlocks).collect();
@@ -153,7 +155,7 @@ impl Upkeep {
         Ok(results.into_iter().zip(edens).map(|(result, eden)| done(result, eden)).collect())
     }
 
-    /// Gives up copies that will not be swapped in.
+    /// Abandons copies that will not be swapped in.
     pub async fn abandon_placements(&self, shard: ShardId, placements: &[(u64, u64)]) -> Result<()> {
         let abandon =
             |&(file, cookie): &(u64, u64)| write_op::Op::AbandonEden(pb::AbandonEden { file, cookie });
@@ -161,8 +163,8 @@ impl Upkeep {
         Ok(())
     }
 
-    /// Records that every block of these files was checked and was right. Files that are gone meanwhile are
-    /// not an error.
+    /// Records that every block of these files was checked and is intact. Files that were deleted in the
+    /// meantime are ignored.
     pub async fn record_scrub(&self, shard: ShardId, files: Vec<u64>) -> Result<()> {
         let ops = files
             .chunks(BATCH_OPS_MAX)
@@ -173,7 +175,7 @@ impl Upkeep {
         Ok(())
     }
 
-    /// Tells a shard that these blocks were erased, with the proofs.
+    /// Notifies a shard that these blocks were erased, and supplies the proofs.
     pub async fn forget_garbage(&self, shard: ShardId, blocks: Vec<pb::ErasedBlock>) -> Result<()> {
         let ops = blocks.chunks(BATCH_OPS_MAX).map(|blocks| {
             write_op::Op::ForgetGarbage(pb::ForgetGarbage { blocks: blocks.to_vec(), loans: Vec::new() })
@@ -208,7 +210,7 @@ fn refusal(result: Option<write_result::Result>, file: u64) -> ClientError {
     }
 }
 
-/// A page goes on where the one before ended.
+/// Checks that a page continues where the previous page ended.
 pub(super) fn follows(after: InodeId, ids: impl Iterator<Item = u64>, more: bool) -> Result<()> {
     let mut last = after.0;
     for id in ids {

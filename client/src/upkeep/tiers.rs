@@ -1,6 +1,6 @@
 //! Moves single spans between disks, buckets and layouts, and finds objects that belong to no file.
 //!
-//! Memory: one span while it is copied; the ids of one shard's objects while they are compared.
+//! Memory use is one span while it is copied, or the ids of one shard's objects while they are compared.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,14 +23,15 @@ use crate::types::Span;
 use crate::upkeep::{BlockVerdict, Upkeep};
 use crate::{Client, Directory, FsckFinding};
 
-/// Bytes of a span that are read at once.
+/// Number of bytes of a span that are read in one request.
 const READ_BYTES: u32 = 8 << 20;
-/// Unknown objects that are reported. Further ones are left out.
+/// Maximum number of unknown objects that are reported.
 const SUSPECTS_MAX: usize = 100_000;
 
 /// # Administration: buckets
 impl Client {
-    /// Lists all buckets, and reports the first objects among their blocks that belong to no file. Needs the cluster secret.
+    /// Lists all buckets, and reports block objects that belong to no file, up to a limit. Requires the
+    /// cluster secret.
     pub async fn unknown_objects(&self) -> Result<Vec<FsckFinding>> {
         let mut findings = Vec::new();
         for bucket in
@@ -52,22 +53,23 @@ impl Client {
 }
 
 impl Upkeep {
-    /// Gives a span on disks a copy in a bucket. `beside` is any directory.
+    /// Copies a span that is on disks to a bucket. `beside` can be any directory.
     pub async fn copy_to_bucket(&self, file: InodeId, span: &Span, beside: &Directory) -> Result<()> {
         let storage = Storage::object(span.size).map_err(ClientError::protocol)?;
         let eden = self.store_again(file, span, storage, beside).await?;
         eden.give_blocks(file, span.offset, Change::Add).await
     }
 
-    /// Replaces the object of a span by blocks on disks.
+    /// Replaces the bucket object of a span with blocks on disks.
     pub async fn return_to_disks(&self, file: InodeId, span: &Span, storage: Storage) -> Result<()> {
-        // The default policies do not spill.
+        // Use the default policies, which do not spill to a bucket.
         let beside = self.client.directory_with(InodeId::ROOT, pb::Policies::default(), "/")?;
         let eden = self.store_again(file, span, storage, &beside).await?;
         eden.give_blocks(file, span.offset, Change::ToDisks).await
     }
 
-    /// Codes a fitted span again. The shard may choose a wider or stronger layout than `to`, but no other one.
+    /// Re-encodes a fitted span. The shard may choose a wider or stronger layout than `to`, but no other
+    /// layout.
     pub async fn refit(&self, file: InodeId, span: &Span, to: pb::SpanLayout) -> Result<()> {
         let stored = StoredSpan::from_wire(span.clone()).map_err(ClientError::protocol)?;
         let (storage, first_block) = stored.refitted(to).map_err(ClientError::protocol)?;
@@ -77,7 +79,7 @@ impl Upkeep {
         eden.give_blocks(file, span.offset, change).await
     }
 
-    /// Reads a span, and begins to write it into an eden file.
+    /// Reads a span, and starts writing it to an eden file (unpublished file).
     async fn store_again(
         &self,
         file: InodeId,
@@ -97,8 +99,9 @@ impl Upkeep {
         Ok(eden)
     }
 
-    /// Drops a span from the disks if its copy is there, and else drops the copy. Returns whether the span has left the disks.
-    /// `is_doubted`: damage was reported in the bucket, so the copy is read first.
+    /// Drops a span from the disks if its copy in the bucket is intact, and otherwise drops the copy. Returns
+    /// whether the span has left the disks. `is_doubted` means that damage was reported in the bucket, so the
+    /// copy is read first.
     pub async fn drop_from_disks(&self, file: InodeId, span: &Span, is_doubted: bool) -> Result<bool> {
         let Some(object) = span.sized_blocks().last().filter(|_| span.copy_block().is_some()).map(expected)
         else {
@@ -120,14 +123,16 @@ impl Upkeep {
         }
     }
 
-    /// For a span that its disks have lost: reads all of its copy, and keeps only that. Returns false if it has none.
+    /// Recovers a span that was lost on the disks, by reading its whole bucket copy and keeping only that
+    /// copy. Returns false if the span has no copy.
     pub async fn fall_back_on_copy(&self, file: InodeId, span: &Span) -> Result<bool> {
         let Some((copy, object)) = span.copy().zip(span.copy_block()) else { return Ok(false) };
         self.read_span(file, &copy).await?;
         self.swap_span(file, span, Change::DropDisks(object.block)).await.map(|()| true)
     }
 
-    /// Reads the object of a span, of which a check sees only the size. A span without one counts as right.
+    /// Verifies the bucket object of a span by reading it, since a block check sees only its size. A span
+    /// without an object counts as intact.
     pub async fn read_object(&self, file: InodeId, span: &Span) -> BlockVerdict {
         let Some(object) = span.copy().or_else(|| span.is_object().then(|| span.clone())) else {
             return BlockVerdict::Right;
@@ -139,7 +144,8 @@ impl Upkeep {
         }
     }
 
-    /// Drops the copy of a span, if its disks can read all blocks but `missing`. Reports those that they cannot.
+    /// Drops the bucket copy of a span if at most `missing` of its blocks on disks are unreadable. Reports
+    /// the damaged blocks.
     pub async fn drop_copy(&self, file: InodeId, span: &Span, missing: usize) -> Result<()> {
         let Some(object) = span.copy_block() else { return Ok(()) };
         let blocks =
@@ -173,7 +179,7 @@ impl Upkeep {
         let span = Arc::new(
             StoredSpan::from_wire(span.clone()).map_err(|error| reading.corrupt(error.to_string()))?,
         );
-        // With room for the padding.
+        // Reserve extra capacity for the padding.
         let mut bytes = BytesMut::with_capacity(span.size as usize + (span.size as usize / 32).max(8 << 10));
         for from in (0..span.size).step_by(READ_BYTES as usize) {
             let read = reading.read(&span, Wanted::Bytes(from..span.size.min(from + READ_BYTES))).await?;
@@ -192,7 +198,7 @@ impl Upkeep {
         self.client.change_export(change_export::Change::Report(export)).await.map(drop)
     }
 
-    /// Calls `found` with each object among the blocks of a bucket that no file has and that is not garbage.
+    /// Calls `found` with each block object in a bucket that belongs to no file and is not garbage.
     async fn unknown_objects(
         &self,
         bucket: BlockServiceId,
@@ -228,7 +234,8 @@ impl Upkeep {
         }
     }
 
-    /// Objects may have been written after their shard was asked, or erased after they were listed. So this asks both again.
+    /// Rechecks suspects with both the shard and the bucket, because objects may have been written after
+    /// their shard was queried, or erased after they were listed.
     async fn confirm(
         &self,
         bucket: BlockServiceId,
@@ -251,7 +258,7 @@ impl Upkeep {
         Ok(())
     }
 
-    /// A page of the objects of a bucket, or of the blocks in these `ranges` on a disk.
+    /// Lists one page of the objects in a bucket, or of the blocks within `ranges` on a disk.
     #[doc(hidden)]
     pub async fn list_blocks(
         &self,
@@ -279,8 +286,9 @@ impl Upkeep {
         reply.error.take().map_or(Ok(reply), |error| Err(unreachable(block_error_message(&error))))
     }
 
-    /// The blocks that a shard has on a disk or bucket. The garbage comes last, because blocks of files become garbage, and never the reverse.
-    /// Also returns whether those are all: the garbage of a large file is listed only in part.
+    /// Returns the blocks that a shard has on a disk or bucket, and whether the set is complete: the garbage
+    /// of a large file is listed only in part. Garbage is listed last, because blocks of files can become
+    /// garbage, but never the reverse.
     pub async fn blocks_of_shard(
         &self,
         shard: ShardId,

@@ -9,17 +9,19 @@ use futures_util::stream::{self, StreamExt};
 use crate::totals::unpropagated::Unpropagated;
 use crate::upkeep::Upkeep;
 
-/// Operations of one request, for which all shards of a host wait. A step of counting is hundreds of rows, so it goes alone.
+/// Maximum number of operations in one request, which blocks all shards of a host. A counting step touches
+/// hundreds of rows, so it is sent alone.
 const OPS_AT_ONCE: usize = 64;
 const REQUESTS_IN_FLIGHT: usize = 8;
 
 impl Upkeep {
-    /// The inodes whose changes have not reached the root. Asking wakes no group, so the answers may be old.
+    /// Lists the inodes whose changes have not been propagated to the root. The requests do not wake idle
+    /// groups, so the replies may be stale.
     pub fn unpropagated(&self) -> Unpropagated {
         Unpropagated::new(&self.client, Time::ZERO, true)
     }
 
-    /// As [`Upkeep::unpropagated`], of these shards only.
+    /// Like [`Upkeep::unpropagated`], but only for the given shards.
     #[doc(hidden)]
     pub fn unpropagated_of(&self, shards: &[ShardId]) -> Unpropagated {
         self.unpropagated().only(shards)
@@ -30,7 +32,8 @@ impl Upkeep {
         self.unpropagated()
     }
 
-    /// Sends each operation to the shard of its inode. Returns the answers in any order, with `None` for those that have not come.
+    /// Sends each operation to the shard of its inode. Returns the results in any order, with `None` in place
+    /// of replies that did not arrive.
     pub async fn write_all(&self, ops: Vec<(InodeId, write_op::Op)>) -> Vec<Option<write_result::Result>> {
         let (mut shards, mut requests) = (BTreeMap::<ShardId, Vec<write_op::Op>>::new(), Vec::new());
         for (inode, op) in ops {

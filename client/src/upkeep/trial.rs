@@ -1,7 +1,7 @@
-//! Trial files: they are stored, read back and given up, to see whether a layout works.
+//! Trial files, which are stored, read back and abandoned to test whether a layout works.
 //!
-//! A trial file never gets a name. So it leaves nothing in a directory or in its past, however the program ends, and the janitor erases
-//! its blocks as those of any file that was given up.
+//! A trial file never gets a name, so it leaves nothing in a directory or its history, however the program
+//! ends. The janitor erases its blocks as it does for any abandoned file.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,12 +23,13 @@ use crate::{CreateOptions, Directory, Verified};
 const WHAT: &str = "a trial file";
 
 impl Upkeep {
-    /// The layouts that files in a directory can have, such as `4+2 on FLASH`, each after the size of the shortest such file.
+    /// Returns the layouts that files in a directory can have, such as `4+2 on FLASH`, keyed by the size of
+    /// the smallest file with that layout.
     pub fn layouts(directory: &Directory) -> BTreeMap<u32, String> {
         let policies = directory.policies();
         let spans = || policies.span.iter().flat_map(|span| &span.rules);
         let blocks = || policies.block.iter().flat_map(|block| &block.rules);
-        // Only beyond one of these sizes can another rule apply.
+        // The applicable rule can change only just above one of these sizes.
         let of_blocks =
             spans().flat_map(|span| blocks().map(|block| block.max_size.saturating_mul(span.data)));
         let mut limits: Vec<u32> = spans().map(|span| span.max_size).chain(of_blocks).chain([0]).collect();
@@ -44,17 +45,18 @@ impl Upkeep {
         layouts
     }
 
-    /// Stores a trial file of one span as the policies of a directory say, and reads all its blocks back. Returns what is wrong with them.
-    /// An inline file has no blocks: its size and checksum are read back from the shard.
+    /// Stores a single-span trial file according to the policies of a directory, reads all its blocks back,
+    /// and returns any problems with them. An inline file has no blocks, so its size and checksum are read
+    /// back from the shard.
     ///
     /// # Errors
-    /// The file cannot be stored.
+    /// Fails if the file cannot be stored.
     pub async fn try_file(&self, directory: &Directory, size: u32) -> Result<Verified> {
         Ok(self.try_layout(directory, size).await?.1)
     }
 
-    /// Works like [`Upkeep::try_file`], and also returns the name of the layout that the file got, such as `mirror2`. That layout is narrower
-    /// than the usual one while drives are missing.
+    /// Works like [`Upkeep::try_file`], and also returns the name of the layout that the file got, such as
+    /// `mirror2`. That layout is narrower than the usual one while drives are missing.
     ///
     /// # Errors
     /// The file cannot be stored.
@@ -80,7 +82,7 @@ impl Upkeep {
         let mut spare = Spare::default();
         eden.push(span, &mut spare).await?;
         eden.settle_last().await?;
-        // The shard shows a writer the blocks of a span only until they are certified.
+        // The shard shows a span's blocks to the writer only until they are certified.
         let (file, uncertified) = eden.stat().await?;
         let mut verified = Verified::default();
         let blocks = uncertified.pending.as_ref().and_then(|span| span.blocks.as_ref());
@@ -90,7 +92,7 @@ impl Upkeep {
             let span = Arc::new(StoredSpan::from_wire(span).map_err(ClientError::protocol)?);
             self.client.verify_span(file, &span, false, &mut verified).await;
         }
-        // With the next span, the shard checks the disks' proofs of the first one.
+        // Pushing a second span makes the shard check the disks' proofs for the first span.
         eden.push(Prepared::zeros(1)?, &mut spare).await?;
         let (_, stored) = eden.stat().await?;
         if Crc::new(stored.crc, stored.size) != eden.sum() {
@@ -100,7 +102,7 @@ impl Upkeep {
     }
 }
 
-/// `None` if a file of this size has several spans.
+/// Returns the name of the layout for a file of this size, or `None` if the file has several spans.
 fn name_of(rules: &Rules, size: u32) -> Option<String> {
     Some(match rules.storage(size).ok()? {
         Storage::Inline => layout_name(0, 0),

@@ -1,4 +1,4 @@
-//! Large files: buffers that go from one writer to the next, and small reads.
+//! Tests of large files: buffer reuse between writers, and small reads.
 
 use std::os::unix::fs::FileExt as _;
 
@@ -8,7 +8,7 @@ use crate::{World, bytes};
 
 const MIB: usize = 1 << 20;
 
-/// CL-8. The later files are a little shorter, so their padding is where the earlier ones had bytes.
+/// Checks CL-8. The later files are slightly shorter, so their padding lies where the earlier files had data.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_used_buffer_leaves_nothing_in_the_next_file() {
     let world = World::start().await;
@@ -22,7 +22,8 @@ async fn a_used_buffer_leaves_nothing_in_the_next_file() {
         world.client.put_bytes(&path, contents.clone(), &CreateOptions::default()).await.unwrap();
         files.push((world.client.open(&path).await.unwrap(), contents));
     }
-    // The cache stores no padding, and has a file only if its cells have their CRCs with zeros there.
+    // The cache stores no padding, so it accepts a file only if the CRCs of its cells match with zero
+    // padding.
     world.client.use_cache(&cache);
     for (file, contents) in files {
         file.warm_cache(0..file.size()).await.unwrap();
@@ -32,7 +33,7 @@ async fn a_used_buffer_leaves_nothing_in_the_next_file() {
     world.stop().await;
 }
 
-/// CA-1
+/// Checks CA-1.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_small_read_of_the_cache_needs_only_its_own_page() {
     let world = World::start().await;
@@ -46,7 +47,7 @@ async fn a_small_read_of_the_cache_needs_only_its_own_page() {
     let file = client.open("/f").await.unwrap();
     file.warm_cache(0..file.size()).await.unwrap();
     path.push("spans");
-    // Cluster, user, folder, and the file.
+    // Descend through the directories for the cluster, the user and the folder to the cached file.
     for depth in 0..4 {
         let mut entries = std::fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().path());
         path = entries.find(|entry| depth == 3 || entry.is_dir()).unwrap();

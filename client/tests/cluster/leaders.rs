@@ -1,5 +1,5 @@
-//! How the library finds leaders: against servers that speak the real protocol and do what a test says. How long a search
-//! takes is tested in `eggs-wire-core`, on a virtual clock.
+//! Tests of leader discovery, against scripted servers that speak the real protocol. The duration of a search
+//! is tested in `eggs-wire-core`, on a virtual clock.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -26,26 +26,27 @@ const CLUSTER: [u8; 16] = [7; 16];
 const SECRET: [u8; 32] = [9; 32];
 const SHARD: u32 = 1;
 
-/// Ends a test that hangs. It is shorter than the client's default timeout, so that a client which ignores its own is caught.
+/// Timeout after which a hanging test fails. It is shorter than the client's default timeout, which catches a
+/// client that ignores its configured timeout.
 const PATIENCE: Duration = Duration::from_secs(25);
-/// No test waits this out.
+/// A delay that is longer than any test runs.
 const NEVER: Duration = Duration::from_secs(3600);
 
-/// What a host does with requests to shards.
+/// How a fake host responds to shard requests.
 #[derive(Debug, Clone, PartialEq)]
 enum Manner {
     Leads,
-    /// Leads, and does not know of walks along two paths.
+    /// Acts as a leader of an earlier version, which does not support walks along two paths.
     LeadsAsBefore,
-    /// Does not lead; says who does, or that it does not know.
+    /// Is not the leader, and replies with the leader's address if it knows one.
     Names(Option<String>),
-    /// Takes requests and never answers.
+    /// Accepts requests and never replies.
     Silent,
-    /// Does the write, and does not say so.
+    /// Applies the write, but never replies.
     DoesAndIsSilent,
     Busy,
     Overloaded,
-    /// Answers about the past only.
+    /// Acts as a follower, which answers only historical reads.
     Follows(String),
 }
 
@@ -60,15 +61,15 @@ struct FakeHost {
 struct World {
     manners: Mutex<BTreeMap<String, Manner>>,
     map: Mutex<pb::ClusterMapReply>,
-    /// Requests to shards, in order: who was asked, session and sequence.
+    /// A log of shard requests, in order: the host's address, the session and the sequence number.
     asked: Mutex<Vec<(String, u64, u64)>>,
-    /// Writes done: how often, by session and sequence.
+    /// How often each write was applied, keyed by session and sequence number.
     done: Mutex<BTreeMap<(u64, u64), u32>>,
-    /// Whether shuckle answers; who of it leads.
+    /// Whether shuckle (the registry) is offline. `shuckle_leader` is the address of its leader.
     shuckle_away: Mutex<bool>,
     shuckle_leader: Mutex<Option<String>>,
     admin: Mutex<Vec<(Vec<u8>, registry_request::Op)>>,
-    /// Once the cluster is closed: the only good pass of a user.
+    /// The only valid user pass (access token). Set once the cluster is closed.
     pass: Mutex<Option<String>>,
 }
 
@@ -77,7 +78,7 @@ impl World {
         self.manners.lock().unwrap().insert(address.to_owned(), manner);
     }
 
-    /// Whether the cluster is open, or knows who has sent the request.
+    /// Returns whether the cluster is open, or the request is authenticated.
     fn knows<T>(&self, request: &Request<T>) -> bool {
         let Some(good) = self.pass.lock().unwrap().clone() else { return true };
         let shown = request.metadata().get("authorization").and_then(|shown| shown.to_str().ok());
@@ -89,7 +90,7 @@ impl World {
         self.asked.lock().unwrap().drain(..).map(|(address, ..)| address).collect()
     }
 
-    /// Waits until shards have got `count` more requests.
+    /// Waits until the shards have received `count` more requests.
     async fn until_asked(&self, count: usize) {
         let asked = || self.asked.lock().unwrap().len();
         let wanted = asked() + count;
@@ -146,7 +147,7 @@ impl ShardService for FakeHost {
     }
 }
 
-/// What a name of this length leads to.
+/// Returns the inode that a name of this length resolves to.
 fn file(length: usize) -> InodeId {
     InodeId::new(InodeType::File, ShardId(SHARD as u8), length as u64)
 }
@@ -239,7 +240,7 @@ impl RegistryService for FakeHost {
     }
 }
 
-/// A server with threads of its own: when they end so do its connections, as those of a killed process.
+/// A server with its own runtime. Dropping it closes its connections, as if its process had been killed.
 struct Server(Option<Runtime>);
 
 impl Server {
@@ -260,7 +261,7 @@ impl Server {
     }
 }
 
-/// What a connection says inside TLS, or without it.
+/// Returns the plaintext of a connection, terminating TLS if the client uses it.
 fn decrypted(mut stream: TcpStream) -> DuplexStream {
     const TLS: u8 = 0x16;
     let (inner, mut outer) = duplex(1 << 16);
@@ -279,7 +280,8 @@ fn decrypted(mut stream: TcpStream) -> DuplexStream {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // Dropping a runtime waits for its end, which a thread of another runtime must not do.
+        // Dropping a runtime blocks until it has shut down, which is not allowed on a thread of another
+        // runtime.
         let runtime = self.0.take();
         std::thread::spawn(move || drop(runtime)).join().unwrap();
     }
@@ -308,7 +310,7 @@ impl Cluster {
         cluster
     }
 
-    /// Shuckle's map: every host has a voter, `leader` leads.
+    /// Sets the cluster map: every host has a voter, and the host `leader` is the leader.
     fn map_says(&self, leader: Option<usize>) {
         let store = |n: usize, kind: pb::StoreKind| pb::StoreInfo {
             id: n as u64 + 1 + 10 * kind as u64,
@@ -351,7 +353,8 @@ impl Cluster {
         connect(self.options()).await
     }
 
-    /// With these, the client never gives up and never takes a slow host for a silent one.
+    /// Returns options with which the client never times out, and never mistakes a slow host for an
+    /// unresponsive one.
     fn options(&self) -> Options {
         let secret = Some(ClusterSecret::new(SECRET.to_vec()));
         Options { timeout: NEVER, another_after: NEVER, secret, ..Options::new(self.addresses[0].clone()) }
@@ -361,7 +364,7 @@ impl Cluster {
         self.servers[n] = None;
     }
 
-    /// It is there again, at the same address.
+    /// Restarts host `n` at the same address.
     fn restart(&mut self, n: usize) {
         let host = FakeHost { address: self.addresses[n].clone(), world: self.world.clone() };
         self.servers[n] = Some(Server::start(host));
@@ -376,7 +379,8 @@ async fn soon<T>(work: impl Future<Output = T>) -> T {
     tokio::time::timeout(PATIENCE, work).await.expect("it hangs")
 }
 
-/// Repeats a call until it is answered: a short timeout, which a test needs later, may pass on a busy machine.
+/// Retries a call until it gets a reply. A short timeout, which the test needs later, may expire on a busy
+/// machine.
 async fn answered<T>(call: impl AsyncFn() -> eggs_client::Result<T>) -> T {
     soon(async {
         loop {
@@ -437,12 +441,12 @@ async fn a_silent_leader_does_not_eat_the_deadline() {
     let client =
         connect(Options { another_after: Options::default().another_after, ..cluster.options() }).await;
     write(&client).await.unwrap();
-    // The same call twice: same session, same sequence (CL-10).
+    // The retry uses the same session and sequence number (CL-10).
     let asked = cluster.world.asked.lock().unwrap().clone();
     let ids: Vec<(u64, u64)> = asked.iter().map(|(_, session, sequence)| (*session, *sequence)).collect();
     assert!(ids.len() >= 2 && ids.iter().all(|&id| id == ids[0] && id.0 != 0 && id.1 == 1), "{asked:?}");
     assert_eq!(cluster.world.done.lock().unwrap().len(), 1);
-    // And the next one goes on with the next sequence, to the one that answered.
+    // The next write uses the next sequence number, and goes to the host that replied.
     write(&client).await.unwrap();
     let asked = cluster.world.asked.lock().unwrap().clone();
     let next = asked.iter().find(|(.., sequence)| *sequence != 1);
@@ -512,7 +516,7 @@ async fn an_overloaded_leader_slows_a_write_beyond_its_timeout() {
     cluster.manners([Manner::Overloaded, cluster.names(0), cluster.names(0)]);
     let client = connect(Options { timeout: second(3), ..cluster.options() }).await;
     let later = async {
-        // The pauses between these requests are longer than the timeout together.
+        // The pauses between these requests add up to more than the timeout.
         cluster.world.until_asked(32).await;
         cluster.world.set(&cluster.addresses[0], Manner::Leads);
     };
@@ -536,10 +540,10 @@ async fn the_past_is_read_from_any_replica() {
     asked.sort();
     asked.dedup();
     assert_eq!(asked.len(), 3, "spread over the replicas");
-    // That a follower answered does not make it the leader.
+    // A follower that answered a read is not mistaken for the leader.
     stat(&client).await.unwrap();
     assert_eq!(cluster.world.asked(), [cluster.addresses[0].clone()]);
-    // One that has not come so far sends on to the leader.
+    // A follower that is lagging redirects to the leader.
     cluster.manners([Manner::Leads, cluster.names(0), Manner::Names(None)]);
     for _ in 0..6 {
         client.list_inode(InodeId::ROOT, past.clone()).all().await.unwrap();
@@ -552,13 +556,13 @@ async fn any_shuckle_will_do_and_without_one_the_map_at_hand() {
     let mut cluster = Cluster::start();
     cluster.manners([Manner::Leads, cluster.names(0), cluster.names(0)]);
     *cluster.world.shuckle_leader.lock().unwrap() = Some(cluster.addresses[2].clone());
-    // The first address is nobody's; the second sends on to one that was not listed.
+    // The first address has no server, and the second redirects to an address that was not configured.
     let shuckle = vec![eggs_testkit::reserve_port().to_string(), cluster.addresses[1].clone()];
     let options = Options { shuckle, ..cluster.options() };
     let client = connect(options.clone()).await;
     let impatient = connect(Options { timeout: second(2), ..options }).await;
     assert_eq!(client.stores().await.unwrap().len(), 6);
-    // The listed ones are gone: those of the map are asked.
+    // When the configured addresses are down, the client uses the addresses in the cluster map.
     cluster.kill(1);
     *cluster.world.shuckle_leader.lock().unwrap() = None;
     assert_eq!(soon(client.groups()).await.unwrap().len(), 1);
@@ -587,7 +591,7 @@ async fn changing_the_cluster_takes_the_secret_and_nothing_else_shows_it() {
     assert_eq!(error.refusal(), Some(Refusal::PermissionDenied), "{error}");
 }
 
-/// Passes end, and the cluster is closed while programs run: they do not notice.
+/// Running programs are unaffected when their passes expire or the cluster is closed.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_that_can_show_more_is_not_refused() {
     let cluster = Cluster::start();
@@ -609,7 +613,7 @@ async fn a_client_that_can_show_more_is_not_refused() {
     only_good("third");
     assert_eq!(client.groups().await.unwrap().len(), 1);
 
-    // Strangers are refused without a wait for their timeout.
+    // Unauthenticated clients are rejected without waiting for their timeout.
     let without = soon(Client::connect(Options { secret: None, ..cluster.options() })).await;
     for (refused, advice) in
         [(soon(Client::connect_as(options, bob)).await, "the login of bob"), (without, "`eggsctl login`")]
@@ -620,7 +624,7 @@ async fn a_client_that_can_show_more_is_not_refused() {
     }
 }
 
-/// The client does not go on without a pass.
+/// The client does not continue without a valid pass.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_whose_pass_cannot_be_renewed_says_so() {
     let cluster = Cluster::start();
@@ -653,7 +657,7 @@ async fn waiting_ends_when_it_is_so_or_time_is_up() {
     assert_eq!(soon(client.wait_for(NEVER, elected_after_the_look)).await.unwrap(), Some(12));
 }
 
-/// A host that was cut off and is back.
+/// A host that was unreachable is used again once it is back.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_host_that_is_back_is_used_again() {
     let mut cluster = Cluster::start();
@@ -665,19 +669,19 @@ async fn a_host_that_is_back_is_used_again() {
         let client = client.clone();
         async move { stat(&client).await }
     });
-    // After this many requests to the others, the client's pauses are at their longest.
+    // After this many requests to the other hosts, the client's backoff is at its maximum.
     cluster.world.until_asked(16).await;
     assert!(!asking.is_finished());
     cluster.restart(0);
     asking.await.unwrap().unwrap();
 }
 
-/// A leader of an earlier version would exchange the names whatever they lead to.
+/// A leader running an earlier version would exchange the names regardless of their targets.
 #[tokio::test(flavor = "multi_thread")]
 async fn conditions_wait_until_all_hosts_are_upgraded() {
     let cluster = Cluster::start();
     cluster.manners([Manner::Leads, cluster.names(0), cluster.names(0)]);
-    // It waits this long for the upgrade.
+    // The client waits for the upgrade until this timeout.
     let client = connect(Options { timeout: second(5), ..cluster.options() }).await;
     let expected = (file(1), file(2));
     let upgrade = |host: &str| {
@@ -702,7 +706,7 @@ async fn two_paths_are_looked_up_with_one_request() {
     let client = cluster.client().await;
     for (manner, requests) in [(Manner::Leads, 2), (Manner::LeadsAsBefore, 3)] {
         cluster.manners([manner.clone(), cluster.names(0), cluster.names(0)]);
-        // Each path leads to its own inode.
+        // Each path resolves to a different inode.
         client.exchange_expected("/a", "/bb", (file(1), file(2))).await.unwrap();
         assert_eq!(cluster.world.asked().len(), requests, "{manner:?}");
     }

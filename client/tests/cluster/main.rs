@@ -1,4 +1,4 @@
-//! The library against a whole cluster in this process.
+//! Tests of the client library against a whole cluster that runs in this process.
 
 mod large;
 mod leaders;
@@ -29,7 +29,7 @@ use tempfile::TempDir;
 
 eggs_testkit::isolate_process!();
 
-/// Ends a test that hangs.
+/// Timeout after which a hanging test fails.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 struct World {
@@ -87,7 +87,7 @@ fn kind<T: std::fmt::Debug>(result: Result<T, ClientError>) -> Refusal {
     result.unwrap_err().refusal().unwrap()
 }
 
-/// Every file under a folder of this host.
+/// Returns all files below a local directory.
 fn files_under(folder: &Path) -> Vec<PathBuf> {
     let mut files = Vec::new();
     let mut folders = vec![folder.to_owned()];
@@ -129,7 +129,8 @@ async fn names() {
     assert_eq!(kind(client.put_bytes(&long, Bytes::new(), &plain).await), Refusal::NameTooLong);
     assert!(matches!(client.stat("a").await, Err(ClientError::Invalid(_))));
 
-    // Moves: within a directory, across, of a directory, into itself.
+    // Move within a directory and across directories, move a directory, and try to move a directory into
+    // itself.
     client.rename("/a/f", "/a/g", Replace::Refuse).await.unwrap();
     client.rename("/a/g", "/a/b/g", Replace::Refuse).await.unwrap();
     client.rename("/a/b/c", "/c", Replace::Refuse).await.unwrap();
@@ -141,7 +142,7 @@ async fn names() {
     assert!(client.rename("/a/b/g", "/c/g", Replace::File).await.unwrap().is_some());
     assert_eq!(client.open("/c/g").await.unwrap().read_all(100).await.unwrap(), "two");
 
-    // Links, followed on the way and when opened.
+    // Symbolic links are followed in intermediate components and on open.
     client.symlink("/a/link", "../c", &plain).await.unwrap();
     client.symlink("/absolute", "/a/link/g", &plain).await.unwrap();
     client.symlink("/circle", "circle", &plain).await.unwrap();
@@ -153,7 +154,7 @@ async fn names() {
     let a = client.directory("/a").await.unwrap();
     assert_eq!(a.directory("link").await.unwrap().inode(), client.resolve("/c").await.unwrap());
 
-    // The dead map, and the past.
+    // Read the dead map and history.
     let before = client.now();
     client.unlink("/c/g").await.unwrap();
     assert_eq!(kind(client.open("/c/g").await), Refusal::NotFound);
@@ -173,7 +174,7 @@ async fn names() {
     world.stop().await;
 }
 
-/// Both paths are looked up with one request, and each goes its own way from there.
+/// Both paths of a move are looked up with one request, and are then resolved independently.
 #[tokio::test(flavor = "multi_thread")]
 async fn moves_follow_links_of_both_paths_and_name_the_wrong_one() {
     let world = World::start().await;
@@ -244,7 +245,7 @@ async fn batches_listings_attributes_and_policies() {
     files.push(SmallFile { name: "large".into(), contents: bytes(100_000, 1), ..SmallFile::default() });
     files.push(SmallFile { name: "00000".into(), ..SmallFile::default() });
     let answers = directory.put_many(files).await;
-    // Of two with one name the first to come gets it.
+    // When two files have the same name, the first to arrive gets it.
     let refused: Vec<ClientError> = answers.into_iter().filter_map(Result::err).collect();
     assert_eq!(refused.iter().map(ClientError::refusal).collect::<Vec<_>>(), [Some(Refusal::Exists)]);
     assert_eq!(client.open("/d/large").await.unwrap().read_all(1 << 20).await.unwrap(), bytes(100_000, 1));
@@ -271,7 +272,7 @@ async fn batches_listings_attributes_and_policies() {
     assert_eq!((metadata.mode, metadata.mtime, metadata.xattrs.len()), (0o600, Time(5), 1));
     assert_eq!(client.stat_inode(metadata.inode).await.unwrap(), metadata);
 
-    // Mirrored in small spans from here on.
+    // From here on, files are mirrored in small spans.
     let rule = SpanRule { max_size: 10_000, data: 1, parity: 1 };
     let policies = Policies { span: Some(SpanPolicy { rules: vec![rule] }), ..Policies::default() };
     client.set_policy("/d", PolicyKind::PolicySpan, Some(policies.clone())).await.unwrap();
@@ -299,7 +300,7 @@ async fn contents_of_all_sizes() {
     let client = &world.client;
     let folder = world.directory.path().join("local");
     fs::create_dir(&folder).unwrap();
-    // Short spans, so that a few megabytes are many of them.
+    // Use short spans, so that a few megabytes need many spans.
     let rules = [(4096, 0, 0), (65_536, 1, 2), (1 << 20, 4, 2)];
     let rules = rules.map(|(max_size, data, parity)| SpanRule { max_size, data, parity });
     let policies = Policies { span: Some(SpanPolicy { rules: rules.to_vec() }), ..Policies::default() };
@@ -356,7 +357,7 @@ async fn contents_of_all_sizes() {
         client.spans(test.inode).await.unwrap().iter().map(|span| span.storage_class).collect();
     assert_eq!(classes, [1, 3, 0]);
 
-    // A dropped writer leaves nothing, not even a file in writing.
+    // A dropped writer leaves nothing behind, not even an unfinished file.
     let mut writer = client.create("/dropped", &CreateOptions::default()).await.unwrap();
     writer.write(&bytes(3_000_000, 1)).await.unwrap();
     drop(writer);
@@ -376,12 +377,12 @@ async fn lost_and_corrupt_blocks() {
     let plain = bytes(10_000_000, 9);
     client.put_bytes("/f", plain.clone(), &CreateOptions::default()).await.unwrap();
     client.put_bytes("/mirrored", plain.slice(..50_000), &CreateOptions::default()).await.unwrap();
-    // Bits flip all over one disk, in each of its blocks; all of another is gone.
+    // Flip bits in every block on one disk, and delete another disk completely.
     let disks = world.disks();
     for path in files_under(&disks[0].join("segments")) {
         let mut contents = fs::read(&path).unwrap();
         contents.chunks_mut(16 << 10).for_each(|piece| piece[piece.len() / 2] ^= 1);
-        // In place: the daemon has it open.
+        // Overwrite in place, because the daemon has the file open.
         let file = fs::File::options().write(true).open(&path).unwrap();
         file.write_all_at(&contents, 0).unwrap();
     }
@@ -393,7 +394,7 @@ async fn lost_and_corrupt_blocks() {
         let reader = client.open("/mirrored").await.unwrap();
         assert_eq!(reader.read_all(1 << 30).await.unwrap(), plain.slice(..50_000));
     }
-    // Two more whole disks: too many.
+    // Losing further whole disks exceeds the redundancy.
     client.close().await;
     let map = client.cluster_map().await.unwrap();
     let reported: u64 = map.block_services.iter().map(|service| service.reported_blocks).sum();
@@ -407,7 +408,7 @@ async fn lost_and_corrupt_blocks() {
     });
     assert!(reported >= hit.count() as u64, "what readers found is reported");
     disks[2..6].iter().for_each(|disk| fs::remove_dir_all(disk).unwrap());
-    // What is open stays readable until the daemon looks for its disks.
+    // Open files stay readable until the daemon checks its disks.
     let deadline = Instant::now() + Duration::from_secs(30);
     let error = loop {
         match client.open("/f").await.unwrap().read_all(1 << 30).await {
@@ -417,7 +418,7 @@ async fn lost_and_corrupt_blocks() {
     };
     assert!(matches!(&error, ClientError::DataLost { path, .. } if path == "/f"), "{error}");
     assert!(error.to_string().contains("blocks are needed"), "{error}");
-    // A copy that was cut short gets no name.
+    // An incomplete copy is not published.
     let lost = client.open("/f").await.unwrap();
     let mut copy = client.create("/copy", &CreateOptions::default()).await.unwrap();
     copy.write_copy(&lost, &mut |_| ()).await.unwrap_err();
@@ -443,7 +444,7 @@ async fn disks_that_die_while_writing_are_replaced() {
     }
     writer.finish().await.unwrap();
     assert!(client.open("/f").await.unwrap().read_all(1 << 30).await.unwrap() == plain);
-    // Six disks are left, as many as a span needs; of five no file can be made.
+    // Six disks are left, which is what a span needs. With five, the file cannot be stored.
     fs::remove_dir_all(&world.disks()[0]).unwrap();
     let error = client.put_bytes("/g", plain.slice(..1 << 20), &CreateOptions::default()).await.unwrap_err();
     assert_eq!(error.refusal(), Some(Refusal::NoSpace), "{error}");
@@ -474,8 +475,8 @@ async fn a_restart_in_the_middle_is_only_a_pause() {
     cluster.stop().await;
 }
 
-/// Three hosts; each is stopped in turn while clients write. Nothing that was acknowledged is lost or done
-/// twice, and every client goes on while a host is away.
+/// Each of three hosts is stopped in turn while clients write. No acknowledged write is lost or applied
+/// twice, and every client keeps making progress while a host is offline.
 #[tokio::test(flavor = "multi_thread")]
 async fn any_host_may_go() {
     let directory = tempfile::tempdir().unwrap();
@@ -564,7 +565,7 @@ async fn many_small_files_in_and_out() {
     let client = &world.client;
     client.mkdir_all("/many/below").await.unwrap();
     let directory = client.directory("/many").await.unwrap();
-    // Inline, mirrored, erasure-coded, zeros, and one that goes alone.
+    // The files are inline, mirrored, erasure-coded, all zeros, or too large to be batched.
     let sizes = [0, 1, 1000, 4096, 4097, 65_536, 65_537, 300_000, 1 << 20, (1 << 20) + 1];
     let contents = |n: usize| match n % 7 {
         6 => Bytes::from(vec![0; 10_000]),
@@ -617,7 +618,7 @@ async fn many_small_files_in_and_out() {
     assert_eq!(kind(mixed.next().await.unwrap()), Refusal::IsDirectory);
     assert_eq!(mixed.next().await.unwrap().unwrap().contents.unwrap(), contents(2));
     assert!(mixed.next().await.is_none());
-    // Nobody's file is left in writing.
+    // No unfinished files are left.
     client.close().await;
     for shard in 0..=255 {
         assert!(client.eden_files(shard).await.unwrap().iter().all(|file| file.expired), "shard {shard}");
@@ -633,7 +634,7 @@ async fn readers_in_order_are_read_ahead_for_and_get_the_right_bytes() {
     let file = world.client.open("/f").await.unwrap();
     let mut at = 0;
     while at < contents.len() {
-        // Pieces of all lengths; now and then somebody looks elsewhere.
+        // Read pieces of many lengths, with an occasional read at another offset.
         let length = 1 + at % 70_000;
         let piece = file.read_at(at as u64, length).await.unwrap();
         assert_eq!(piece, contents.slice(at..(at + length).min(contents.len())), "{at}");
@@ -641,7 +642,7 @@ async fn readers_in_order_are_read_ahead_for_and_get_the_right_bytes() {
         if at % 11 == 0 {
             assert_eq!(file.read_at(123, 9).await.unwrap(), contents.slice(123..132));
         }
-        // A read that is given up half-way takes nothing from the next one.
+        // A read that is cancelled halfway does not affect the next read.
         if at % 5 == 0 {
             let _ = tokio::time::timeout(Duration::from_micros(1), file.read_at(at as u64, 100_000)).await;
         }

@@ -1,4 +1,4 @@
-//! What a client counts.
+//! Tests of the client's metrics.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The builders of connections and of new files, directories and links.
+//! Tests of the builders for connections and for new files, directories and links.
 
 use std::time::{Duration, SystemTime};
 

@@ -1,4 +1,4 @@
-//! The tree as it was at one instant, and the versions that a name has had.
+//! Tests of point-in-time views of the tree, and of the version history of a name.
 
 use std::time::{Duration, Instant, SystemTime};
 
@@ -27,7 +27,8 @@ async fn set_mode(client: &Client, path: &str, mode: u32) {
     client.set_attributes(path, changes).await.unwrap();
 }
 
-/// Shards keep the past once they know that all hosts can. In a new cluster that takes a moment.
+/// Waits until the shard of `directory` keeps attribute history. Shards start doing so once they know that
+/// all hosts support it, which takes a moment in a new cluster.
 async fn wait_until_it_remembers(client: &Client, directory: &str) {
     let began = Instant::now();
     loop {
@@ -52,7 +53,7 @@ async fn all_reading_calls_see_the_same_instant() {
     client.symlink("/a/link", "b/g", &CreateOptions::default()).await.unwrap();
     let file = client.resolve("/a/f").await.unwrap();
     let then = client.now();
-    // Nothing of it stays where it was.
+    // Replace, delete or move every entry.
     put(client, "/a/f", "another").await;
     client.unlink("/a/link").await.unwrap();
     client.rename("/a/b", "/c", Replace::Refuse).await.unwrap();
@@ -82,7 +83,7 @@ async fn all_reading_calls_see_the_same_instant() {
     assert_eq!(names(below.list(ListOptions::default()).all().await.unwrap()), ["g"]);
     assert_eq!(below.open("g").await.unwrap().read_all(9).await.unwrap(), "two");
     assert_eq!(directory.read_link("link").await.unwrap(), "b/g");
-    // A directory that was found by its name of now is the same one.
+    // Opening the directory by its current name yields the same directory.
     let same = client.directory("/d").await.unwrap().at(then);
     assert_eq!((same.inode(), same.lookup("f").await.unwrap().inode), (directory.inode(), file));
 
@@ -93,7 +94,7 @@ async fn all_reading_calls_see_the_same_instant() {
         assert_eq!(reader.next().await.unwrap().unwrap().contents.unwrap(), contents);
     }
 
-    // An unset instant is now, at every call.
+    // An unset instant means the present at the time of each call.
     let present = client.at(Time::ZERO);
     assert_eq!(kind(present.stat("/a").await), Refusal::NotFound);
     assert_eq!(present.stat("/d/f").await.unwrap().size, 7);
@@ -153,7 +154,7 @@ async fn versions_say_how_they_came_and_went() {
     client.undelete(&death, directory, "f").await.unwrap();
     client.rename("/d/f", "/e/g", Replace::Refuse).await.unwrap();
     put(client, "/d/f", "333").await;
-    // Names that begin with it are other names.
+    // Longer names with the same prefix must not be listed as versions.
     put(client, "/d/f2", "").await;
 
     let name = |directory, name: &'static str| OtherName { directory, name: name.into() };
@@ -180,7 +181,7 @@ async fn versions_say_how_they_came_and_went() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_name_with_many_versions_has_all_of_them() {
-    /// Several pages.
+    /// Enough versions to fill several pages.
     const VERSIONS: u64 = 700;
     let world = World::start().await;
     let client = &world.client;
@@ -199,7 +200,7 @@ async fn a_name_with_many_versions_has_all_of_them() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn versions_of_a_key_are_found_and_dropped_also_in_a_removed_directory() {
-    /// More than a first page.
+    /// More versions than fit in the first page.
     const VERSIONS: usize = 40;
     let world = World::start().await;
     let client = &world.client;
@@ -235,7 +236,8 @@ async fn versions_of_a_key_are_found_and_dropped_also_in_a_removed_directory() {
         client.undelete(&death, death.directory, &death.name).await.unwrap();
     }
     let place = bucket.key_place(&path).await.unwrap().place;
-    // Each of these brings the next version back, or takes it away under the others.
+    // Each of these concurrent drops either restores the next version, or removes a version that the other
+    // drops were about to restore.
     let all = [marker].into_iter().chain(ids[..VERSIONS - 1].iter().copied()).collect::<Vec<_>>();
     let drops = all.iter().map(|&id| client.drop_version(&place, &name, id, None)).collect::<Vec<_>>();
     for dropped in futures_util::future::join_all(drops).await {
@@ -269,7 +271,7 @@ async fn names_are_exchanged_only_while_they_lead_where_they_did() {
     world.stop().await;
 }
 
-/// A mount does not ask for them again.
+/// Creation calls return the new inode's timestamps, so that a mount does not need to request them again.
 #[tokio::test(flavor = "multi_thread")]
 async fn who_makes_something_knows_its_times() {
     let world = World::start().await;
@@ -299,7 +301,7 @@ async fn new_files_have_their_extended_attributes_and_old_times() {
     let attributes =
         NewAttributes { mode: 0o600, mtime: Some(file_time(before).0), ..NewAttributes::default() };
     let options = CreateOptions { attributes: Some(attributes), ..CreateOptions::default() };
-    // They need not be sorted.
+    // Extended attributes need not be sorted.
     let more = || MoreAttributes {
         xattrs: vec![attribute("user.b", "2"), attribute("user.a", "1")],
         ..MoreAttributes::default()
@@ -329,7 +331,7 @@ async fn new_files_have_their_extended_attributes_and_old_times() {
     world.stop().await;
 }
 
-/// The coordinator answers before its last step, so each round races that step.
+/// The coordinator replies before its last step, so each round races with that step.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_dead_map_has_a_name_as_soon_as_its_move_is_answered() {
     let world = World::start().await;

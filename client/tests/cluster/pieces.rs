@@ -16,7 +16,8 @@ use eggs_proto::pb::{SpanPolicy, SpanRule, StripePolicy};
 use super::{PATIENCE, World, bytes, kind, options};
 
 impl World {
-    /// With `/a` and `/b` on two shards. Spans and cells are short, so that small files have several. The client may restripe.
+    /// Starts a cluster with `/a` and `/b` on different shards. Spans and cells are short, so that small
+    /// files have several. The client is allowed to restripe.
     async fn sharing() -> (World, [Directory; 2]) {
         let mut world = World::start().await;
         let secret = eggs_embedded::load_secret(&world.cluster.data().join("secret")).ok();
@@ -68,7 +69,7 @@ async fn until(is_so: impl AsyncFn() -> bool) {
     }
 }
 
-/// A file, and the bytes that it must have.
+/// A file, and its expected contents.
 #[derive(Clone)]
 struct Version {
     reader: FileReader,
@@ -114,7 +115,7 @@ impl Version {
         Version { reader: directory.open(name).await.unwrap(), bytes }
     }
 
-    /// The next version of the file `f`, with `part` in the place of a range.
+    /// Publishes the next version of the file `f`, with `range` replaced by `part`.
     async fn change(&self, directory: &Directory, range: Range<usize>, part: Part<'_>) -> Version {
         let parts = [Part::Of(self, 0..range.start), part, Part::Of(self, range.end..self.bytes.len())];
         let (mut writer, bytes) = compose(directory, "f", &parts).await;

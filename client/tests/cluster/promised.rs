@@ -1,7 +1,8 @@
-//! Programs written against 0.1.0 go on working: each of its calls is made here with the types it had then, once. What does
-//! not compile or fit any more is a broken promise, not a test to be updated.
+//! Checks that programs written against 0.1.0 keep working. Each call of that release is made once, with the
+//! types that it had then. If something here no longer compiles or passes, compatibility is broken: do not
+//! update the test.
 //!
-//! Calls that replace or erase blocks are made with nothing to do: the janitor's tests have the rest.
+//! Calls that replace or erase blocks are made with empty arguments. The janitor's tests cover the rest.
 
 mod since_0_2_0;
 mod since_0_5_0;
@@ -297,7 +298,7 @@ async fn the_cluster(client: &Client) -> Result<()> {
     assert!(client.forget_block_services(&[1]).await.is_err());
     let directory = client.resolve("/names").await?;
     let job: pb::Job = client.put_restripe(directory, "/names").await?;
-    // It may have ended.
+    // The job may already have finished.
     let _: Result<pb::Job> = client.cancel_job(job.id).await;
     let _: Vec<pb::EdenFile> = client.eden_files(0).await?;
     let stores: Vec<pb::StoreInfo> = client.stores().await?;
@@ -346,7 +347,8 @@ async fn upkeep(client: &Client) -> Result<()> {
     Ok(())
 }
 
-/// The same holds for types: pipes, sockets and devices came later, and are files to such programs.
+/// `InodeType` must not gain variants. Pipes, sockets and devices were added later, and appear as files to
+/// programs written against 0.1.0.
 #[test]
 fn types_are_those_that_were() {
     let what = |kind: InodeType| match kind {
@@ -358,7 +360,7 @@ fn types_are_those_that_were() {
     assert_eq!(pipe.kind().map(what), Some("file"));
 }
 
-/// A program may tell all errors apart: one more would not compile there.
+/// A program may match on errors exhaustively, so a new variant would break its build.
 #[test]
 fn errors_are_those_that_were() {
     let what = |error: &ClientError| match error {

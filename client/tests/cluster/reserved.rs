@@ -1,4 +1,4 @@
-//! Short files in reserved places (CL-21).
+//! Tests of short files that are written to places reserved in advance (CL-21).
 
 use std::time::{Duration, Instant};
 
@@ -14,7 +14,7 @@ fn count(client: &Client, kind: &str) -> u64 {
     client.metrics().requests.iter().find(|requests| requests.kind == kind).unwrap().count
 }
 
-/// Writes files until one has cost a single write to the shard.
+/// Writes files until a file takes only a single write to the shard.
 async fn warm_up(client: &Client, size: usize) {
     let options = CreateOptions { replace: Replace::File, ..CreateOptions::default() };
     let began = Instant::now();
@@ -43,7 +43,8 @@ async fn a_short_file_costs_one_call_for_its_blocks_and_soon_one_write() {
         for n in 0..FILES {
             client.put_bytes(format!("/{size}-{n}"), bytes(size, n), &plain).await.unwrap();
         }
-        // Some requests reserve, and a stall of the machine sends a few files the usual way.
+        // Some of the requests are reservations, and a stall of the machine makes a few files take the
+        // regular path.
         let writes = count(client, "shard_write") - writes;
         let calls = count(client, "block_write") - calls;
         assert!(writes < u64::from(2 * FILES - 5), "{writes} writes for files of {size} bytes");
@@ -72,7 +73,7 @@ async fn a_writer_goes_on_after_a_refused_name_and_without_a_disk_of_its_places(
     writer.publish(first.inode).await.unwrap();
     assert_eq!(client.open("/taken").await.unwrap().read_all(u64::MAX).await.unwrap(), bytes(5000, 2));
 
-    // The writer's map is older than the shard's for some seconds.
+    // For a few seconds, the writer's cluster map is older than the shard's.
     let admin = world.cluster.client().connect().await.unwrap();
     let disk = admin.cluster_map().await.unwrap().block_services[0].id;
     admin.set_flags(&[disk], flags::NO_WRITE, 0).await.unwrap();
@@ -88,7 +89,8 @@ async fn a_writer_goes_on_after_a_refused_name_and_without_a_disk_of_its_places(
     world.stop().await;
 }
 
-/// A publication that is dropped loses the answer to what it has sent. It is dropped one step later each time.
+/// Dropping a publish future loses the reply to the request that it has sent. Each iteration drops the future
+/// one step later.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_writer_that_has_lost_an_answer_publishes_its_file_once() {
     let world = World::start().await;

@@ -1,4 +1,4 @@
-//! Transfers that go on where another client has stopped.
+//! Tests of resuming transfers that another client has started.
 
 use std::fs::{self, File};
 use std::io::Seek as _;
@@ -12,7 +12,7 @@ use super::{World, bytes, kind, options};
 const MIB: usize = 1 << 20;
 
 impl World {
-    /// Files of the root are cut into spans of 1 MiB.
+    /// Starts a cluster whose root policy splits files into spans of 1 MiB.
     async fn with_short_spans() -> World {
         let world = World::start().await;
         let rules = vec![SpanRule { max_size: MIB as u32, data: 4, parity: 2 }];
@@ -45,7 +45,7 @@ async fn another_writer_goes_on() {
     let mut writer = root.create("f", &how).await.unwrap();
     let unfinished = writer.leave().await.unwrap();
     writer.write(&plain[..2 * MIB + 5]).await.unwrap();
-    // As a command that is told to end.
+    // Shut down like a command that is asked to terminate.
     drop(writer);
     first.give_up().await;
     first.close().await;
@@ -70,7 +70,8 @@ async fn another_writer_goes_on() {
     assert!(second.open("/f").await.unwrap().read_all(1 << 30).await.unwrap() == plain);
     assert_eq!(kind(root.resume("f", unfinished, &source, &how).await), Refusal::Expired);
 
-    // Given up, there is nothing to go on with; begun and not written, there is all of it.
+    // A file that was started but not written resumes from the beginning. An abandoned file cannot be
+    // resumed.
     let unfinished = root.create("g", &how).await.unwrap().leave().await.unwrap();
     let writer = root.resume("g", unfinished, &source, &how).await.unwrap();
     assert_eq!(writer.written(), 0);
@@ -138,7 +139,7 @@ async fn a_copy_goes_on_after_what_is_right_of_it() {
     assert!(seen[0] > 2 * MIB as u64);
     assert!(fs::read(world.directory.path().join("partial")).unwrap() == plain);
 
-    // All of it is there already, or nothing.
+    // Check a complete local copy, and then a copy whose first span is damaged.
     let whole = file.beginning_in(&partial, false).await.unwrap();
     assert_eq!(whole.bytes(), plain.len() as u64);
     partial.write_all_at(b"no", 5).unwrap();

@@ -1,7 +1,8 @@
-//! Measures a directory of the cluster or of this host: files are written, read back and compared, then names are used.
+//! Benchmarks a directory in the cluster or on this host. Files are written, read back and compared, and then
+//! looked up, renamed and removed.
 //!
-//! All of it happens in a new directory, which is removed at the end. A stop waits for the operations in flight, so none of them can
-//! make a name after that.
+//! The benchmark runs in a new directory, which is removed at the end. A stop waits for the operations in
+//! flight, so that none of them can create a file after the cleanup.
 
 mod cluster;
 mod contents;
@@ -18,9 +19,9 @@ use crate::options::options;
 use crate::{About, ClusterPath, Error, Result, Trees};
 use contents::Contents;
 
-/// The size of each small file. It is too large to be stored with the metadata.
+/// The size of each small file. It is too large to be stored inline with the metadata.
 pub const BENCH_SMALL_BYTES: u64 = 16 << 10;
-/// Small files and names are worked on by this many tasks or threads.
+/// Number of tasks or threads that run the small-file and metadata steps.
 pub const BENCH_JOBS: u64 = 8;
 
 options! {
@@ -30,12 +31,13 @@ options! {
         large_bytes: u64,
         /// The number of small files. The default is 0.
         files: u64,
-        /// Ends the run early with [`ErrorKind::Stopped`](crate::ErrorKind::Stopped). Unlike dropping the future, this removes its files.
+        /// Ends the run early with [`ErrorKind::Stopped`](crate::ErrorKind::Stopped). Unlike dropping the
+        /// future, this removes the run's files.
         stop: CancellationToken,
     }
 }
 
-/// A part of a run. A file counts as written when it is durable.
+/// One step of a benchmark run. A file counts as written when it is durable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum BenchStep {
@@ -49,7 +51,7 @@ pub enum BenchStep {
 }
 
 impl BenchStep {
-    /// With their names, in the order of a run.
+    /// All steps with their names, in the order in which they run.
     const ALL: [(BenchStep, &str); 7] = [
         (BenchStep::WriteLarge, "write_large"),
         (BenchStep::ReadLarge, "read_large"),
@@ -60,18 +62,18 @@ impl BenchStep {
         (BenchStep::Remove, "remove"),
     ];
 
-    /// As in `write_large`.
+    /// Returns the step's name, such as `write_large`.
     pub fn name(self) -> &'static str {
         BenchStep::ALL[self as usize].1
     }
 
-    /// Whether it is about the one large file, and not about each small one.
+    /// Returns whether the step works on the single large file, rather than on the small files.
     pub fn is_large(self) -> bool {
         matches!(self, BenchStep::WriteLarge | BenchStep::ReadLarge)
     }
 }
 
-/// What one step has done, and how long that took.
+/// The work done by one step, and how long it took.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Measured {
@@ -86,12 +88,14 @@ pub struct Measured {
 #[non_exhaustive]
 pub struct Bench {
     pub steps: Vec<Measured>,
-    /// A cluster keeps the files as deleted ones until they are collected: only admins may purge, and a mount cannot.
+    /// Whether the cluster keeps the benchmark's files as deleted files until they are collected. Only admins
+    /// may purge them, and a mount cannot.
     pub stays_deleted: bool,
 }
 
 impl Trees {
-    /// Measures the cluster, in a new directory below `path`. A file that is read back wrong is an error.
+    /// Benchmarks the cluster in a new directory below `path`. Fails if a file is read back with wrong
+    /// contents.
     pub fn bench<'a>(
         &'a self,
         path: &'a ClusterPath,
@@ -107,7 +111,7 @@ impl Trees {
     }
 }
 
-/// As [`Trees::bench`], for a directory of this host, such as one in a mount.
+/// Like [`Trees::bench`], for a directory on this host, such as a directory in a mount.
 pub fn bench_local<'a>(path: &'a Path, options: &'a BenchOptions) -> BoxFuture<'a, Result<Bench>> {
     Box::pin(async move {
         let own = path.canonicalize().about(path.display())?.join(directory_name());
@@ -126,7 +130,7 @@ fn directory_name() -> String {
     format!("eggs-bench-{}-{}", std::process::id(), now.subsec_nanos())
 }
 
-/// The directory of a run.
+/// The directory in which a benchmark runs.
 #[derive(Clone)]
 enum Target {
     Cluster(Directory, ClusterPath),
@@ -136,7 +140,7 @@ enum Target {
 /// One operation: a step for one file.
 struct Work {
     step: BenchStep,
-    /// Each file has other contents by its number. The large one has 0.
+    /// The file's number, which determines its contents. The large file has number 0.
     file: u64,
     bytes: u64,
     stop: CancellationToken,
@@ -147,12 +151,12 @@ impl Work {
         format!("file-{}", self.file)
     }
 
-    /// The name after [`BenchStep::Rename`].
+    /// Returns the file's name after [`BenchStep::Rename`].
     fn new_name(&self) -> String {
         format!("renamed-{}", self.file)
     }
 
-    /// The offset and length of each chunk of the file, or an error once the run is stopped.
+    /// Yields the offset and length of each chunk of the file, or an error once the run is stopped.
     fn chunks(&self) -> impl Iterator<Item = Result<(u64, usize)>> {
         (0..self.bytes).step_by(contents::CHUNK_BYTES).map(|offset| {
             self.goes_on()

@@ -1,8 +1,9 @@
-//! Copies between the cluster and buckets, with every file under its own path.
+//! Copies between the cluster and buckets, with every file stored under its own path.
 //!
-//! Both ends of a directory are listed in the order of their names and merged (`merge`). So memory grows only with the keys to remove, and
-//! with the subdirectories and the deferred names of the directories that are being copied.
-//! `fetch` copies into the cluster, `send` out of it, and `compare` decides whether a file and an object are the same.
+//! The source and destination of a directory are listed in name order and merged (`merge`). Memory use
+//! therefore grows only with the keys to remove, and with the subdirectories and deferred names of the
+//! directories that are being copied. `fetch` copies into the cluster, `send` copies out of it, and `compare`
+//! decides whether a file and an object are the same.
 
 mod attributes;
 mod compare;
@@ -33,21 +34,25 @@ use crate::{
     SyncOptions, Synced, TreePath, Trees,
 };
 
-/// Bytes of all files that are being copied, in units of the least that a file counts for. So at most 64 are copied at a time.
+/// Unit of the memory budget that all files being copied share. The budget is `MEMORY_UNITS` units, and every
+/// file takes at least one, so at most 64 files are copied at a time.
 const MEMORY_UNIT: u64 = 8 << 20;
 const MEMORY_UNITS: u64 = 64;
-/// Objects in a row that the server may fail to read. One more counts as an outage.
+/// Maximum number of consecutive objects that the server may fail to read. One more failure counts as an
+/// outage.
 const SERVER_FAILURES_MAX: u32 = 8;
-/// Keys in a row that may be denied. One more shows that the credentials lack a right. The files of a directory that are worked on
-/// together can be denied in a row, however far apart their names are.
+/// Maximum number of consecutive keys that may be denied. One more denial shows that the credentials lack a
+/// permission. The files of a directory that are processed together can be denied consecutively, however far
+/// apart their names are.
 const DENIALS_MAX: u32 = 32;
 
 impl Trees {
-    /// Makes the directory `destination` like the objects of a bucket, as [`Trees::sync`] does.
+    /// Synchronizes the directory `destination` with the objects of a bucket, as [`Trees::sync`] does.
     ///
-    /// Mode, owner and time come from the metadata that [`Trees::sync_to_bucket`], rclone and s3fs write. Headers, metadata, tags
-    /// and checksums are kept for the S3 gateway. Keys that are not valid paths are
-    /// reported and left out. A file is removed only after the bucket has said of its key that there is no such object.
+    /// Mode, owner and time come from the metadata that [`Trees::sync_to_bucket`], rclone and s3fs write.
+    /// Headers, metadata, tags and checksums are kept for the S3 gateway. Keys that are not valid paths are
+    /// reported and left out. A file is removed only after the bucket has confirmed that no object has its
+    /// key.
     pub fn sync_from_bucket<'a>(
         &'a self,
         source: &'a Bucket,
@@ -64,8 +69,8 @@ impl Trees {
         })
     }
 
-    /// Makes a bucket like the directory `source`. Links and special files are left out. The empty object `dir/` has the
-    /// attributes of a directory, unless they are the usual ones.
+    /// Synchronizes a bucket with the directory `source`. Links and special files are left out. A directory's
+    /// attributes are stored in the empty object `dir/`, unless they are the defaults.
     pub fn sync_to_bucket<'a>(
         &'a self,
         source: &'a ClusterPath,
@@ -100,8 +105,9 @@ impl Trees {
         })
     }
 
-    /// One round of an export: gives the bucket the directory as it was `at` an instant. If the bucket has it as it was at `since`, this
-    /// sends the difference. Otherwise it compares with the bucket, and removes only objects that the export `id` has written.
+    /// Runs one round of an export, which updates the bucket to the directory's state at the instant `at`. If
+    /// the bucket has the state at `since`, this sends only the difference. Otherwise it compares with the
+    /// bucket, and removes only objects that the export `id` has written.
     pub fn export<'a>(
         &'a self,
         id: u64,
@@ -116,7 +122,8 @@ impl Trees {
         })
     }
 
-    /// As [`Trees::export`]. On success, it also brings `complete_at` and `left_out` of the export from `since` to `at`.
+    /// Like [`Trees::export`]. On success, also advances the export's `complete_at` and `left_out` from
+    /// `since` to `at`.
     #[doc(hidden)]
     pub fn export_round<'a>(
         &'a self,
@@ -128,11 +135,13 @@ impl Trees {
             let job = Job::new(self, bucket, Direction::Send, &SyncOptions::new().delete(true));
             let view = |time| -> View { self.client.at(time).with_whole_trees() };
             let source = (view(at), InodeId(export.directory), TreePath::from(&ClusterPath::root()));
-            // An export of 0.3.0 has no count, and its objects lack attributes. So it is compared with its bucket once.
+            // An export from 0.3.0 has no `left_out` count, and its objects lack attributes, so compare it
+            // with its bucket once.
             let since = since.filter(|_| export.left_out.is_some());
             let tally = Arc::new(Tally::after(since.and(export.left_out.clone())));
             let sent = send::run(&job, source, since.map(view), Some(export.id), Arc::clone(&tally)).await;
-            // After an error of the bucket, the janitor repeats the same snapshot. A later one may lack the denied keys.
+            // Report repeated denials as a rejection, not as a bucket error. After a bucket error the janitor
+            // retries the same snapshot, whereas a later snapshot may no longer contain the denied keys.
             let is_denied = job.denials.load(Relaxed) > DENIALS_MAX;
             let sent = sent.map_err(|error| if is_denied { Error::refused("", error) } else { error });
             let sent = job.finish(sent)?;
@@ -149,14 +158,15 @@ enum Direction {
     Send,
 }
 
-/// What the tasks of one copy share.
+/// State shared by the tasks of one copy.
 struct Job {
     run: Run,
-    /// Checks the files that an import would keep.
+    /// Checks the existing files that an import would keep for lost data.
     damage: crate::damage::DamageCheck,
     bucket: Bucket,
     direction: Direction,
-    /// Both count since the last [`Job::note_success`].
+    /// Number of server failures since the last [`BucketSyncJob::note_success`]. `denials` counts denied
+    /// requests over the same period.
     server_failures: AtomicU32,
     denials: AtomicU32,
     options: SyncOptions,
@@ -192,21 +202,23 @@ impl Job {
         self.run.finish(result, *self.summary.lock())
     }
 
-    /// `s3://bucket/prefix/KEY`, for people.
+    /// Returns the human-readable name of `key`, as in `s3://bucket/prefix/KEY`.
     fn name(&self, key: &str) -> String {
         format!("{}/{}", self.bucket.address(), key.escape_debug()).replace("\\'", "'").replace("\\\"", "\"")
     }
 
-    /// Decides whether an error ends the copy, or only that of this key.
+    /// Converts a bucket error into an error that ends either the whole copy, or only the copy of this key.
     fn failure(&self, key: &str, error: &eggs_cloud::Error) -> Error {
-        // A server that fails on a write has an outage.
+        // A server failure during an export counts as an outage, because it is not specific to the key that
+        // is written.
         if error.kind() == ErrorKind::Away && self.direction == Direction::Send {
             return Error::of_bucket(self.name(key), error);
         }
         self.read_failure(key, error)
     }
 
-    /// As [`Job::failure`], for a request that reads one object. A server fails or breaks off if that object is damaged.
+    /// Like [`BucketSyncJob::failure`], for a request that reads one object. A server failure or a broken-off
+    /// reply may only mean that this object is damaged.
     fn read_failure(&self, key: &str, error: &eggs_cloud::Error) -> Error {
         let exceeds = |count: &AtomicU32, max| count.fetch_add(1, Relaxed) >= max;
         match error.kind() {
@@ -220,18 +232,19 @@ impl Job {
         }
     }
 
-    /// A key was copied, removed or found unchanged. The last counts so that keys that always fail do not end every later run.
+    /// Resets the failure counters after a key was copied, removed or found unchanged. Unchanged keys count
+    /// as successes so that keys that always fail do not abort every later run.
     fn note_success(&self) {
         self.server_failures.store(0, Relaxed);
         self.denials.store(0, Relaxed);
     }
 
-    /// Waits until `bytes` may be held, for a request or a copy.
+    /// Waits until `bytes` fit into the memory budget, and reserves them for a request or a copy.
     async fn room(&self, bytes: u64) -> Option<SemaphorePermit<'_>> {
         self.memory.acquire_many(bytes.div_ceil(MEMORY_UNIT).clamp(1, MEMORY_UNITS) as u32).await.ok()
     }
 
-    /// Reports a change in a dry run. Returns true if it is one.
+    /// Reports the change if this is a dry run. Returns whether it is a dry run.
     fn is_planned(&self, change: SyncChange, key: &str) -> Result<bool> {
         if self.options.dry_run {
             let directory = if key.is_empty() { Some(".") } else { key.strip_suffix('/') };
@@ -241,7 +254,8 @@ impl Job {
         Ok(self.options.dry_run)
     }
 
-    /// Whether the file `a` beside the directory `a` is copied. In MinIO its object would hide that whole tree from a restore.
+    /// Returns whether a file `a` that exists beside a directory `a` is copied. In MinIO the file's object
+    /// would hide that whole tree from a restore.
     async fn copies_second_names(&self) -> Result<bool> {
         if self.direction == Direction::Fetch {
             return Ok(true);
@@ -251,7 +265,7 @@ impl Job {
         hides.map(|hides| !hides).map_err(|error| self.failure("", &error))
     }
 
-    /// Counts and reports attributes that a copy does not have.
+    /// Counts and reports the attributes that were not preserved in a copy.
     fn lacks(&self, path: &TreePath, not_kept: NotKept) {
         self.run.report_not_kept(path, not_kept);
         self.summary.lock().copied.not_kept += not_kept;
@@ -264,7 +278,8 @@ impl Job {
         (copied.files, copied.bytes) = (copied.files + 1, copied.bytes + bytes);
     }
 
-    /// Nothing is removed unless everything was copied, and the source has something.
+    /// Fails unless removals may proceed, which requires that everything was copied and that the source is
+    /// not empty.
     fn may_remove(&self, copied: Result, has_removals: bool, has_entries: bool) -> Result {
         if let Err(error) = copied {
             self.summary.lock().has_skipped_removal = self.options.delete && !error.is_final();

@@ -38,9 +38,10 @@ pub struct CacheTotals {
 }
 
 impl Trees {
-    /// Does `action` with a file, or with all files below a directory, in the [cache of the client](eggs_client::Client::use_cache). Reports
-    /// [`Event::Cached`] for each file that it has looked at or warmed. Links at the end of `paths` are followed, and below them
-    /// links to files, each of which counts as a file. Other links are reported as [`Event::Skipped`].
+    /// Does `action` with a file, or with all files below a directory, in the [cache of the
+    /// client](eggs_client::Client::use_cache). Reports [`Event::Cached`] for each file that it has looked at
+    /// or warmed. Links at the end of `paths` are followed, and below them links to files, each of which
+    /// counts as a file. Other links are reported as [`Event::Skipped`].
     pub fn cache<'a>(
         &'a self,
         view: &'a View,

@@ -13,8 +13,9 @@ use crate::run::Run;
 use crate::{About, ClusterPath, Event, Result, TreePath, Trees};
 
 impl Trees {
-    /// Reports everything below a directory as [`Event::Matched`], in no particular order. With `names`, it keeps to those entries of the
-    /// directory. Paths begin at the directory, as if it were the root, also in errors. No link is followed.
+    /// Reports everything below a directory as [`Event::Matched`], in no particular order. With `names`, it
+    /// keeps to those entries of the directory. Paths begin at the directory, as if it were the root, also in
+    /// errors. No link is followed.
     #[doc(hidden)]
     pub async fn contents(&self, view: &View, directory: InodeId, names: BTreeSet<Bytes>) -> Result {
         let contents = Arc::new(Contents { run: Run::new(self), view: view.clone(), names });

@@ -26,11 +26,11 @@ use crate::{
 };
 
 impl Trees {
-    /// Copies a file, link or directory within the cluster, with its permissions, the extended attributes of users, and what S3 knows
-    /// of it.
+    /// Copies a file, link or directory within the cluster, with its permissions, the extended attributes of
+    /// users, and what S3 knows of it.
     ///
-    /// The copy gets exactly the path `to`. If both are directories, the contents of `from` are added to `to`. With
-    /// [`CopyOptions::at`], an old version can be copied to its own path.
+    /// The copy gets exactly the path `to`. If both are directories, the contents of `from` are added to
+    /// `to`. With [`CopyOptions::at`], an old version can be copied to its own path.
     pub fn copy<'a>(
         &'a self,
         from: &'a ClusterPath,
@@ -61,7 +61,8 @@ impl Trees {
 /// Copies files, links and directories.
 pub(crate) struct CopyTree {
     transfer: Transfer,
-    /// Where the originals are. Copies are made in the present. For [`CopyTree::copy_files`] it may be of another cluster.
+    /// Where the originals are. Copies are made in the present. For [`CopyTree::copy_files`] it may be of
+    /// another cluster.
     view: View,
     replace: Replace,
     /// Copies keep owners, modification times and hard links. Otherwise they belong to the user who copies.
@@ -146,7 +147,8 @@ impl CopyTree {
         }
     }
 
-    /// Copies an entry of the past, with everything in it, into a directory under its own name. `path` is the path of the entry.
+    /// Copies an entry of the past, with everything in it, into a directory under its own name. `path` is the
+    /// path of the entry.
     pub(crate) async fn copy_into(self: &Arc<Self>, into: Directory, entry: Entry, path: TreePath) -> Result {
         if !entry.target.is_directory() {
             return self.copy_entry(InodeId::NULL, path.clone(), path, &into, entry).await;
@@ -315,7 +317,8 @@ impl CopyTree {
         Ok(())
     }
 
-    /// A file, link, pipe, socket or device of a directory that is copied. `listed_in` is that directory; the past does not need it.
+    /// A file, link, pipe, socket or device of a directory that is copied. `listed_in` is that directory; the
+    /// past does not need it.
     async fn copy_entry(
         &self,
         listed_in: InodeId,
@@ -338,7 +341,8 @@ impl CopyTree {
         self.send(&file, found, &from, &to, into).await
     }
 
-    /// Copies entries of the directory `source` at `from`, except directories, into the one at `to`. Returns true if some were refused.
+    /// Copies entries of the directory `source` at `from`, except directories, into the one at `to`. Returns
+    /// true if some were refused.
     pub(crate) async fn copy_files(
         &self,
         source: InodeId,
@@ -408,7 +412,8 @@ impl PageVisitor for CopyTree {
     }
 }
 
-/// Attributes of a copy that belongs to this user. A program that runs as its owner must not run as another user.
+/// Attributes of a copy that belongs to this user. A program that runs as its owner must not run as another
+/// user.
 fn own_copy(client: &Client, of: &Metadata) -> NewAttributes {
     let mut copy = client.own_attributes(xattrs::mode_without_acl(&of.xattrs, of.mode));
     if copy.uid != of.uid {

@@ -8,10 +8,11 @@ use eggs_proto::Time;
 use crate::options::options;
 
 options! {
-    /// Options of [`Trees::put`](crate::Trees::put), [`Trees::get`](crate::Trees::get) and [`Trees::copy`](crate::Trees::copy). All are off at
-    /// first.
+    /// Options of [`Trees::put`](crate::Trees::put), [`Trees::get`](crate::Trees::get) and
+    /// [`Trees::copy`](crate::Trees::copy). All are off at first.
     pub struct CopyOptions {
-        /// Copies directories with everything in them. Links, pipes, sockets and devices in them are copied as such.
+        /// Copies directories with everything in them. Links, pipes, sockets and devices in them are copied
+        /// as such.
         recursive: bool,
         /// Refuses to replace a file.
         no_clobber: bool,
@@ -21,7 +22,8 @@ options! {
         no_share: bool,
         /// Reads sources in the cluster as they were at this time. An unset time is the present.
         at: Time,
-        /// Makes `get` copy the readable parts of damaged files: see [`Event::Salvaged`](crate::Event::Salvaged). Large files do not resume.
+        /// Makes `get` copy the readable parts of damaged files: see
+        /// [`Event::Salvaged`](crate::Event::Salvaged). Large files do not resume.
         salvage: bool,
     }
     without setters {
@@ -43,7 +45,8 @@ pub struct Copied {
     pub files: u64,
     /// The sizes of those files, including holes and what an interrupted run had copied.
     pub bytes: u64,
-    /// Local files that a recursive `get` has overwritten, although they had the size and time of their originals.
+    /// Local files that a recursive `get` has overwritten, although they had the size and time of their
+    /// originals.
     pub overwritten_same: u64,
     pub not_kept: NotKept,
 }
@@ -54,13 +57,15 @@ pub struct Copied {
 pub struct NotKept {
     /// Files with several names, each of which becomes a file of its own.
     pub hard_links: u64,
-    /// Files and directories with extended attributes that this user may not read or set, or that the destination has no room for.
+    /// Files and directories with extended attributes that this user may not read or set, or that the
+    /// destination has no room for.
     pub xattrs: u64,
     /// Files and directories whose owners or permissions the destination refuses.
     pub access: u64,
     /// Files with times before 1678 or after 2261, which the cluster cannot store.
     pub times: u64,
-    /// Files and directories that a copy of a past instant has read with later attributes ([`eggs_client::Metadata::is_later`]).
+    /// Files and directories that a copy of a past instant has read with later attributes
+    /// ([`eggs_client::Metadata::is_later`]).
     pub former_attributes: u64,
 }
 

@@ -1,4 +1,5 @@
-//! Finds the files at the destination of a sync that have lost data. The sync replaces them, although they look like their originals.
+//! Finds the files at the destination of a sync that have lost data. The sync replaces them, although they
+//! look like their originals.
 
 use eggs_client::internal::Internal;
 use eggs_client::{Client, DamageSearch, KnownDamage};
@@ -21,7 +22,8 @@ pub(crate) struct DamageCheck {
 }
 
 impl DamageCheck {
-    /// The check reads whole files if `checksum` is set. Otherwise it looks only at the damage that the cluster knows.
+    /// The check reads whole files if `checksum` is set. Otherwise it looks only at the damage that the
+    /// cluster knows.
     pub(crate) fn new(client: &Client, checksum: bool) -> DamageCheck {
         let search = if checksum { DamageSearch::Thorough } else { DamageSearch::Known };
         DamageCheck {

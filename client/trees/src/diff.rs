@@ -1,7 +1,8 @@
-//! What differs in a tree between two instants. Only directories in which something has changed since the first one are listed.
-//! Of a large one, only the names that have changed are.
+//! What differs in a tree between two instants. Only directories in which something has changed since the
+//! first one are listed. Of a large one, only the names that have changed are.
 //!
-//! A name that has come with an old inode, and one that has gone, may be a move. So those are held back until the rest is compared.
+//! A name that has come with an old inode, and one that has gone, may be a move. So those are held back until
+//! the rest is compared.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -17,7 +18,8 @@ use crate::run::Run;
 use crate::walk::{self, Entered, Visitor, with_attributes};
 use crate::{About, Change, ClusterPath, Difference, Error, Event, Operation, Result, TreePath, Trees};
 
-/// The most inodes whose names are held back, at some 300 bytes each. Moves of further ones count as a removal and an addition.
+/// The most inodes whose names are held back, at some 300 bytes each. Moves of further ones count as a
+/// removal and an addition.
 const HELD_MAX: usize = 1 << 18;
 
 /// What counts as the same entry at both instants.
@@ -41,7 +43,8 @@ pub struct Differences {
 }
 
 impl Trees {
-    /// Reports an [`Event::Differs`] for each path at or below `path` that differs between two instants. An unset `to` is now.
+    /// Reports an [`Event::Differs`] for each path at or below `path` that differs between two instants. An
+    /// unset `to` is now.
     pub fn diff<'a>(&'a self, path: &'a ClusterPath, from: Time, to: Time) -> Operation<'a, Differences> {
         self.diff_by(path, [from, to], Matching::Names)
     }

@@ -14,7 +14,8 @@ use crate::error::unless_refused;
 
 /// The most paths that are remembered.
 const FOUND_MAX: usize = 1000;
-/// Grants and keys must be listed while a shard is down. So the paths of one list are checked for at most this long.
+/// Grants and keys must be listed while a shard is down. So the paths of one list are checked for at most
+/// this long.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 const CHECKS_AT_ONCE: usize = 64;
 
@@ -30,21 +31,23 @@ impl DirectoryPaths {
         DirectoryPaths { client: client.clone(), found: BTreeMap::new() }
     }
 
-    /// The path of a directory, where it is now. If the directory is gone or not found, its inode stands for its path.
+    /// The path of a directory, where it is now. If the directory is gone or not found, its inode stands for
+    /// its path.
     pub async fn directory(&mut self, directory: InodeId) -> Result<Vec<u8>> {
         let path = self.above(directory).await?;
         Ok(if path.is_empty() { b"/".to_vec() } else { path.to_vec() })
     }
 
-    /// The path of a name, with its directory where that is now. If the directory is gone or not found, its inode
-    /// stands for its path.
+    /// The path of a name, with its directory where that is now. If the directory is gone or not found, its
+    /// inode stands for its path.
     pub async fn path(&mut self, other: Option<&OtherName>) -> Result<Option<Vec<u8>>> {
         let Some(OtherName { directory, name }) = other else { return Ok(None) };
         Ok(Some([self.above(*directory).await?, &b"/"[..], &name[..]].concat()))
     }
 
-    /// The grants with their present paths, each with whether its directory was found. Otherwise it keeps its stored path. `Some(false)`:
-    /// the directory is gone, or this client may not search for it. `None`: a shard did not answer within seconds.
+    /// The grants with their present paths, each with whether its directory was found. Otherwise it keeps its
+    /// stored path. `Some(false)`: the directory is gone, or this client may not search for it. `None`: a
+    /// shard did not answer within seconds.
     pub async fn of_grants(&self, grants: Vec<Grant>) -> Result<Vec<(Grant, Option<bool>)>> {
         self.update(grants, |grant| (grant.directory, &mut grant.path)).await
     }
@@ -54,7 +57,8 @@ impl DirectoryPaths {
         self.update(keys, |key| (key.root, &mut key.root_path)).await
     }
 
-    /// As [`of_grants`](Self::of_grants), for the directories of share links. The path of a link to a file ends with its name.
+    /// As [`of_grants`](Self::of_grants), for the directories of share links. The path of a link to a file
+    /// ends with its name.
     pub async fn of_share_links(&self, mut links: Vec<ShareLink>) -> Result<Vec<(ShareLink, Option<bool>)>> {
         for link in links.iter_mut().filter(|link| !link.file.is_empty()) {
             let slash = link.path.iter().rposition(|&byte| byte == b'/');

@@ -30,7 +30,8 @@ pub struct Totals {
     pub files: u64,
     pub links: u64,
     pub directories: u64,
-    /// All that the cluster knows of a directory. Only [`Trees::totals`](crate::Trees::totals) of the present sets it.
+    /// All that the cluster knows of a directory. Only [`Trees::totals`](crate::Trees::totals) of the present
+    /// sets it.
     pub usage: Option<Usage>,
     /// These are of a deleted directory.
     pub is_deleted: bool,

@@ -29,7 +29,8 @@ pub enum ErrorKind {
     Unreachable,
     /// A bucket cannot be used, or did not answer in time.
     Bucket,
-    /// All was done except for some paths, of which the observer got [`Event::Refused`](crate::Event::Refused).
+    /// All was done except for some paths, of which the observer got
+    /// [`Event::Refused`](crate::Event::Refused).
     Incomplete,
     /// The observer has stopped the operation.
     Stopped,
@@ -53,7 +54,8 @@ pub enum Hint {
     CopyMoved,
     /// Use [`UndeleteOptions::recursive`](crate::UndeleteOptions::recursive).
     UndeleteRecursively,
-    /// The directory exists. [`UndeleteOptions::at`](crate::UndeleteOptions::at) restores what was deleted in it.
+    /// The directory exists. [`UndeleteOptions::at`](crate::UndeleteOptions::at) restores what was deleted in
+    /// it.
     UndeleteAt,
     /// Undelete the directory first. Or give an instant at which it was there, and a new path.
     UndeleteParent,
@@ -67,13 +69,15 @@ pub enum Hint {
     CopyFile,
     /// Use [`Location::Cluster`](crate::Location::Cluster).
     NameClusterPath,
-    /// [`SyncOptions::delete`](crate::SyncOptions::delete) would remove the source. [`Hint::SkipMounts`] may help, too.
+    /// [`SyncOptions::delete`](crate::SyncOptions::delete) would remove the source. [`Hint::SkipMounts`] may
+    /// help, too.
     DoNotDelete { or_skip_mounts: bool },
     /// Sync with [`SyncOptions::one_file_system`](crate::SyncOptions::one_file_system).
     SkipMounts,
     /// A sync never empties its destination. Use [`Trees::remove`](crate::Trees::remove).
     RemoveInstead,
-    /// The watch cannot continue. Read the whole tree at some instant, and watch from there with a new cursor file.
+    /// The watch cannot continue. Read the whole tree at some instant, and watch from there with a new cursor
+    /// file.
     WatchAfresh,
     /// [`Follower::confirm`](crate::Follower::confirm) lets the follower replace what the destination has.
     ConfirmFollow,
@@ -141,7 +145,8 @@ impl Error {
         Error { hint: Some(hint), ..self }
     }
 
-    /// A client's error about `subject`. If the error has a path of its own, that one is named: it may be a directory on the way.
+    /// A client's error about `subject`. If the error has a path of its own, that one is named: it may be a
+    /// directory on the way.
     pub fn of(subject: impl fmt::Display, error: ClientError) -> Error {
         let failed =
             |what: &dyn fmt::Display| Error::refused(&subject, format!("input/output error: {what}"));
@@ -163,7 +168,8 @@ impl Error {
         Error { cause: Some(Arc::new(error)), ..described }
     }
 
-    /// A client's error about a copy between the cluster and this host. What failed on this host is said of `local`.
+    /// A client's error about a copy between the cluster and this host. What failed on this host is said of
+    /// `local`.
     pub(crate) fn of_copy(local: impl fmt::Display, subject: impl fmt::Display, error: ClientError) -> Error {
         match error {
             ClientError::Local { error, .. } => Error::io(local, &error),
@@ -171,7 +177,8 @@ impl Error {
         }
     }
 
-    /// A client's error about the contents of a file. It is not final if only the blocks of this file are unreachable.
+    /// A client's error about the contents of a file. It is not final if only the blocks of this file are
+    /// unreachable.
     pub(crate) async fn of_contents(
         client: &Client,
         file: InodeId,

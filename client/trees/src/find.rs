@@ -63,10 +63,11 @@ impl FindOptions {
 }
 
 impl Trees {
-    /// Reports `path` and everything below it that meets all conditions as [`Event::Matched`], and returns the totals of that.
+    /// Reports `path` and everything below it that meets all conditions as [`Event::Matched`], and returns
+    /// the totals of that.
     ///
-    /// It lists many directories at once, so it is the fastest way to visit a tree, in no particular order. [`Trees::walk`] keeps the
-    /// order of names. A link at the end of `path` is followed.
+    /// It lists many directories at once, so it is the fastest way to visit a tree, in no particular order.
+    /// [`Trees::walk`] keeps the order of names. A link at the end of `path` is followed.
     pub fn find<'a>(
         &'a self,
         view: &'a View,

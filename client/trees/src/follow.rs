@@ -1,14 +1,18 @@
-//! Keeps a directory like one of another cluster, in rounds. It only reads that cluster, and stores all it knows at the destination.
+//! Keeps a directory like one of another cluster, in rounds. It only reads that cluster, and stores all it
+//! knows at the destination.
 //!
 //! A round
 //!
-//! 1. waits for an instant at which the source is not being removed ([`source`]), and refuses one without files;
+//! 1. waits for an instant at which the source is not being removed ([`source`]), and refuses one without
+//!    files;
 //! 2. stops to ask if the destination may have something that the source lacks ([`replica`]);
 //! 3. repeats the moves of the source, which only saves copying ([`moves`]);
-//! 4. syncs that instant, skipping what has changed at neither end since the last complete round ([`crate::sync::earlier`]);
+//! 4. syncs that instant, skipping what has changed at neither end since the last complete round
+//!    ([`crate::sync::earlier`]);
 //! 5. makes a snapshot of the destination, records the round ([`record`]), and removes the older snapshot.
 //!
-//! An interrupted round needs no undo, and need not be repeated with its instant: what it has done counts as changed in the next one.
+//! An interrupted round needs no undo, and need not be repeated with its instant: what it has done counts as
+//! changed in the next one.
 
 mod moves;
 mod record;
@@ -99,10 +103,11 @@ struct LastRound {
 }
 
 impl Trees {
-    /// Begins to keep the directory `to` like the directory `from` of the cluster to which `source` connects. Nothing happens before
-    /// [`Follower::next_round`].
+    /// Begins to keep the directory `to` like the directory `from` of the cluster to which `source` connects.
+    /// Nothing happens before [`Follower::next_round`].
     ///
-    /// It needs the role reader at the source. At the destination it needs the role admin, to remove its older snapshots.
+    /// It needs the role reader at the source. At the destination it needs the role admin, to remove its
+    /// older snapshots.
     pub fn follow(
         &self,
         source: ClientBuilder,
@@ -130,12 +135,12 @@ impl Trees {
 impl Follower {
     /// Waits until the source has changed, or for a minute, and completes a round.
     ///
-    /// It reports [`Event::Retrying`] and goes on while a cluster does not answer, some files cannot be copied, the source is gone or
-    /// has no files, or another follower is at work.
+    /// It reports [`Event::Retrying`] and goes on while a cluster does not answer, some files cannot be
+    /// copied, the source is gone or has no files, or another follower is at work.
     ///
     /// # Errors
-    /// With [`Hint::ConfirmFollow`]: the destination may have files that the source lacks. Also if a login is refused, if the
-    /// destination was moved or removed, and if the source is missing at the beginning.
+    /// With [`Hint::ConfirmFollow`]: the destination may have files that the source lacks. Also if a login is
+    /// refused, if the destination was moved or removed, and if the source is missing at the beginning.
     pub fn next_round(&mut self) -> BoxFuture<'_, Result<Round>> {
         Box::pin(async move {
             let run = Run::new(&self.trees);
@@ -157,7 +162,8 @@ impl Follower {
         })
     }
 
-    /// Lets the next round replace what the destination has. A snapshot keeps that for 30 days. Later rounds ask again.
+    /// Lets the next round replace what the destination has. A snapshot keeps that for 30 days. Later rounds
+    /// ask again.
     pub fn confirm(&mut self) {
         self.is_confirmed = true;
         self.lookout.hurry();

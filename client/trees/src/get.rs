@@ -1,8 +1,9 @@
 //! Copies files and directories out of the cluster.
 //!
-//! Each file is written under a temporary name beside its own and renamed when it is complete, so that no program ever sees
-//! half a file (GE-1). Temporary files are removed when they are dropped, except large ones, which the next run
-//! continues. Until then only their owner can read them. The same holds for directories until they are filled.
+//! Each file is written under a temporary name beside its own and renamed when it is complete, so that no
+//! program ever sees half a file (GE-1). Temporary files are removed when they are dropped, except large
+//! ones, which the next run continues. Until then only their owner can read them. The same holds for
+//! directories until they are filled.
 
 pub(crate) mod files;
 mod large;
@@ -29,11 +30,12 @@ use files::{Downloader, Listed};
 use large::{begin_to_fill, is_half_filled};
 
 impl Trees {
-    /// Copies files and directories out of the cluster, with their permissions, modification times and extended attributes. Root also
-    /// keeps owners and devices.
+    /// Copies files and directories out of the cluster, with their permissions, modification times and
+    /// extended attributes. Root also keeps owners and devices.
     ///
-    /// `destination` has the same meaning as for [`Trees::put`]. If it is a device, pipe or link, the copy is written to it. A file
-    /// appears when it is complete. Local files that are overwritten cannot be restored: see [`Event::Overwriting`].
+    /// `destination` has the same meaning as for [`Trees::put`]. If it is a device, pipe or link, the copy is
+    /// written to it. A file appears when it is complete. Local files that are overwritten cannot be
+    /// restored: see [`Event::Overwriting`].
     pub fn get<'a>(
         &'a self,
         sources: &'a [ClusterPath],
@@ -168,8 +170,8 @@ impl GetPlan<'_> {
     }
 }
 
-/// Called before a file is copied to `local`. `shown` is the same path, for people. A file with the size and time of its original is only
-/// counted, since a second run finds all that the first has copied.
+/// Called before a file is copied to `local`. `shown` is the same path, for people. A file with the size and
+/// time of its original is only counted, since a second run finds all that the first has copied.
 fn report_overwriting(
     transfer: &Transfer,
     local: &Path,
@@ -241,8 +243,8 @@ impl PageVisitor for Downloader {
         Ok(refused)
     }
 
-    /// Sets the attributes after the directory was filled. It may have no write permission, and filling it changes its
-    /// modification time.
+    /// Sets the attributes after the directory was filled. It may have no write permission, and filling it
+    /// changes its modification time.
     async fn leave(&self, node: &Node<Download>) -> Result {
         let Some(attributes) = &node.state.attributes else { return Ok(()) };
         let given = attributes.give_to_path(&node.state.local);

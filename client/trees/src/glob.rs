@@ -10,8 +10,9 @@ use crate::{About, Error, Result};
 /// The most paths that one pattern may match: they are held in memory.
 const MATCHES_MAX: usize = 1_000_000;
 
-/// Expands operands that are read. One that does not exist and has `*`, `?` or `[` in it becomes all matching paths, in
-/// the order of their names. Without a match it stays, and is refused like any other path that does not exist.
+/// Expands operands that are read. One that does not exist and has `*`, `?` or `[` in it becomes all matching
+/// paths, in the order of their names. Without a match it stays, and is refused like any other path that does
+/// not exist.
 pub async fn expand(view: &View, typed: &[ClusterPath]) -> Result<Vec<ClusterPath>> {
     expand_in(view, typed, Names::Living).await
 }
@@ -126,8 +127,8 @@ async fn matching(view: &View, path: &ClusterPath, last: Names) -> Result<Vec<Cl
     Ok(found)
 }
 
-/// Finds the matching names of a directory, living or dead ones. Returns false if there are too many. As in shells, a dot at
-/// the beginning matches only itself.
+/// Finds the matching names of a directory, living or dead ones. Returns false if there are too many. As in
+/// shells, a dot at the beginning matches only itself.
 async fn names_in(
     view: &View,
     directory: &ClusterPath,

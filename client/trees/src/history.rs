@@ -9,14 +9,16 @@ use futures_util::future::BoxFuture;
 use crate::error::unless_missing;
 use crate::{About, ClusterPath, Error, Hint, ObjectVersion, Result, Trees};
 
-/// The versions of one name, newest first. They are read as they are asked for, since a name may have had millions.
+/// The versions of one name, newest first. They are read as they are asked for, since a name may have had
+/// millions.
 #[derive(Debug)]
 pub struct History {
     client: Client,
     path: ClusterPath,
     versions: Versions,
     next: Option<Version>,
-    /// No version has been returned, and the directory has not been deleted. Names in a deleted one cannot be undeleted alone.
+    /// No version has been returned, and the directory has not been deleted. Names in a deleted one cannot be
+    /// undeleted alone.
     is_at_newest: bool,
     /// Nothing has the name now, and its directory exists.
     is_free: bool,
@@ -32,7 +34,8 @@ pub struct History {
 pub struct Revision {
     pub version: Version,
     pub earlier: Earlier,
-    /// Undeleting needs no other name for it: it is still deleted, and its name is free. A directory must be the newest version.
+    /// Undeleting needs no other name for it: it is still deleted, and its name is free. A directory must be
+    /// the newest version.
     pub can_undelete: bool,
     pub object: ObjectVersion,
 }
@@ -49,8 +52,8 @@ pub enum Earlier {
 }
 
 impl Trees {
-    /// All versions of a name. `at` finds the directory of `path` as it was then, in case it was deleted since; unset is now.
-    /// Fails if the name has no version that is kept.
+    /// All versions of a name. `at` finds the directory of `path` as it was then, in case it was deleted
+    /// since; unset is now. Fails if the name has no version that is kept.
     pub fn history<'a>(&'a self, path: &'a ClusterPath, at: Time) -> BoxFuture<'a, Result<History>> {
         Box::pin(async move {
             let client = self.client.clone();
@@ -154,7 +157,8 @@ impl History {
         }
     }
 
-    /// Refuses an instant of which something in the directory was removed permanently, so that it is unknown whether the name was there.
+    /// Refuses an instant of which something in the directory was removed permanently, so that it is unknown
+    /// whether the name was there.
     async fn check_kept(&self, at: Time) -> eggs_client::Result<()> {
         let directory = self.client.names_in(self.versions.directory(), self.path.parent().to_string())?;
         unless_missing(directory.at(at).lookup(self.path.name().unwrap_or_default()).await).map(drop)

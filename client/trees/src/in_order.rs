@@ -1,6 +1,7 @@
 //! Visits a tree in the order of its names, one entry after the other.
 //!
-//! This needs one page for each directory above the entry. To restore the order after a parallel walk would take the whole tree.
+//! This needs one page for each directory above the entry. To restore the order after a parallel walk would
+//! take the whole tree.
 
 use std::sync::Arc;
 
@@ -27,8 +28,8 @@ options! {
 }
 
 impl Trees {
-    /// Reports [`Event::Listing`] for the directory at `path`, and then everything below it as [`Event::Walked`]: depth first, in the
-    /// order of names. [`Trees::find`] is faster.
+    /// Reports [`Event::Listing`] for the directory at `path`, and then everything below it as
+    /// [`Event::Walked`]: depth first, in the order of names. [`Trees::find`] is faster.
     pub fn walk<'a>(
         &'a self,
         view: &'a View,
@@ -111,7 +112,8 @@ impl OrderedTree {
         self.run.report(Event::Walked { path, entry, has_more })
     }
 
-    /// A refusal ends this directory, and no other. The past may lack names whose old versions were collected.
+    /// A refusal ends this directory, and no other. The past may lack names whose old versions were
+    /// collected.
     async fn read_ahead(&self, node: &mut Node) -> Result {
         while node.next.is_none() {
             match node.listing.next().await {

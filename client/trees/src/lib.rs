@@ -1,13 +1,16 @@
-//! Operations on whole directory trees of an EggsFS cluster. They are what `eggsctl` runs.
+//! Operations on whole directory trees of an EggsFS cluster. `eggsctl` is built on these operations.
 //!
-//! Each operation is a method of [`Trees`]. It takes options, prints nothing, and returns a summary of what it did.
+//! Each operation is a method of [`Trees`]. It takes options, prints nothing, and returns a summary of what
+//! it did.
 //!
-//! To read the past, pass a [`View`](eggs_client::View) of it. Operations that also write have the option `at` instead.
+//! To read history, pass a [`View`](eggs_client::View) of a past instant. Operations that also write have the
+//! option `at` instead.
 //!
-//! Like `cp -r`, an operation continues after a path that is refused. It reports each one to the [`Observer`] at once, and fails at
-//! the end with [`ErrorKind::Incomplete`]. A [`Failed`] operation still has its summary.
+//! Like `cp -r`, an operation continues after an error on one path. It reports each such error to the
+//! [`Observer`] immediately, and fails at the end with [`ErrorKind::Incomplete`]. A [`Failed`] operation
+//! still has its summary.
 //!
-//! This makes `/photos` in the cluster at `address` like the local folder `photos`:
+//! This example synchronizes the local folder `photos` to `/photos` in the cluster at `address`:
 //!
 //! ```
 //! use eggs_client::Client;
@@ -144,7 +147,7 @@ pub use usage::DirectoryUsage;
 pub use verify::{Verification, VerifyOptions};
 pub use watch::{Batch, Watch, WatchOptions};
 
-/// An operation that returns its summary `S` also if it fails.
+/// An operation that returns its summary `S` even if it fails.
 pub type Operation<'a, S> = BoxFuture<'a, Result<S, Failed<S>>>;
 
 /// Runs operations on trees with one client. Clones are cheap.

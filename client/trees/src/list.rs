@@ -1,4 +1,5 @@
-//! Lists a path as `ls` does: living or dead entries, page by page, so that a directory of millions needs no memory.
+//! Lists a path as `ls` does: living or dead entries, page by page, so that a directory of millions needs no
+//! memory.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -28,7 +29,8 @@ options! {
         recursive: bool,
         /// Fills in [`Entry::metadata`] and [`ListedEntry::link`].
         details: bool,
-        /// Lists what was deleted, replaced or moved away. If the path is not a directory now, lists the deaths of that name.
+        /// Lists what was deleted, replaced or moved away. If the path is not a directory now, lists the
+        /// deaths of that name.
         dead: bool,
         /// Of dead entries, lists only those that can be undeleted.
         only_deleted: bool,
@@ -64,7 +66,8 @@ impl ListingOptions {
 }
 
 impl Trees {
-    /// Reports [`Event::Listing`] for a directory and then its pages as [`Event::Listed`]. For any other path it reports one page.
+    /// Reports [`Event::Listing`] for a directory and then its pages as [`Event::Listed`]. For any other path
+    /// it reports one page.
     pub fn list<'a>(
         &'a self,
         view: &'a View,

@@ -68,7 +68,8 @@ impl ShortPath<'_> {
     }
 }
 
-/// Makes a directory. An existing one is no error, but a link to a directory is, since it must not be followed.
+/// Makes a directory. An existing one is no error, but a link to a directory is, since it must not be
+/// followed.
 pub(crate) fn make_directory(local: &Path) -> std::io::Result<()> {
     match std::fs::DirBuilder::new().mode(0o700).create(local) {
         Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {

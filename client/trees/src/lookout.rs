@@ -1,7 +1,8 @@
 //! Tells `watch` and `follow` when a tree is worth comparing again.
 //!
-//! A comparison wakes all shards, and lists each changed directory twice. So they first read the stored time of the last change below
-//! the top, which costs a few small requests, and pause the longer the last comparison took.
+//! A comparison wakes all shards, and lists each changed directory twice. So they first read the stored time
+//! of the last change below the top, which costs a few small requests, and pause the longer the last
+//! comparison took.
 
 use std::time::{Duration, Instant};
 

@@ -1,7 +1,8 @@
 //! A moment as people name it: by a time, or by a snapshot.
 //!
-//! A text that is a time stays a time, whatever snapshots there are. So a new snapshot never changes what a script means. The
-//! exception is a time of the day alone, as in `15:00`: up to 0.4.0 that could only be a name, so a snapshot of that name comes first.
+//! A text that is a time stays a time, whatever snapshots there are. So a new snapshot never changes what a
+//! script means. The exception is a time of the day alone, as in `15:00`: up to 0.4.0 that could only be a
+//! name, so a snapshot of that name comes first.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -82,7 +83,8 @@ impl Moment {
         {
             return Ok(of_instant(instant));
         }
-        // The answer of a shard brings the cluster's time up to date, so that changes of a moment ago are before it.
+        // The answer of a shard brings the cluster's time up to date, so that changes of a moment ago are
+        // before it.
         client.resolve("/").await.about("/")?;
         of_time(time, client).map_err(Error::invalid)
     }
@@ -118,8 +120,8 @@ pub struct CreatedLater {
     pub was_moved: bool,
 }
 
-/// If `path` was missing at the time of `view`: the first name on the way that was missing, and how it came after that.
-/// `None` if it was there, or has not been created since.
+/// If `path` was missing at the time of `view`: the first name on the way that was missing, and how it came
+/// after that. `None` if it was there, or has not been created since.
 pub async fn created_later(view: &View, path: &ClusterPath) -> Result<Option<CreatedLater>, ClientError> {
     if !view.resolve(path).await.is_err_and(|error| error.is_not_found()) {
         return Ok(None);
@@ -133,7 +135,8 @@ pub async fn created_later(view: &View, path: &ClusterPath) -> Result<Option<Cre
     };
     let name = missing.name().unwrap_or_default();
     let then = view.time();
-    // A version that has died since is older than the living one. Longer names that begin with this one come after it.
+    // A version that has died since is older than the living one. Longer names that begin with this one come
+    // after it.
     for (dead, since) in [(true, then), (false, Time::ZERO)] {
         let options = ListOptions { dead, since, prefix: name.to_vec().into(), ..ListOptions::default() };
         if let Some(first) =

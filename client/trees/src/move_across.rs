@@ -32,10 +32,12 @@ fn copy_prefix(original: InodeId) -> String {
 }
 
 impl Trees {
-    /// Does what [`Client::rename`](eggs_client::Client::rename) refuses with [`is_other_area`](eggs_client::ClientError::is_other_area),
-    /// as `mv` does between filesystems: it copies, and then deletes the original. The copy appears whole, with all that is set on the
-    /// directories of the original. If a setting cannot go along, a mount is writing a file in the original, or the original has
-    /// changed while it was copied, this fails and nothing is moved. If a directory changes after that, this fails and both stay.
+    /// Does what [`Client::rename`](eggs_client::Client::rename) refuses with
+    /// [`is_other_area`](eggs_client::ClientError::is_other_area), as `mv` does between filesystems: it
+    /// copies, and then deletes the original. The copy appears whole, with all that is set on the directories
+    /// of the original. If a setting cannot go along, a mount is writing a file in the original, or the
+    /// original has changed while it was copied, this fails and nothing is moved. If a directory changes
+    /// after that, this fails and both stay.
     pub async fn move_across(&self, from: &ClusterPath, to: &ClusterPath, replace: Replace) -> Result {
         let client = self.client();
         // This stops at the first failure, whatever the observer would go on after.
@@ -70,8 +72,9 @@ impl Trees {
         Ok(())
     }
 
-    /// [`Trees::move_across`] of a directory, as rename(2) needs it. `replaces`: an empty directory at `to` gives way, unless the move is
-    /// refused. `is_wanted` is asked after the copying, when the move can still be given up.
+    /// [`Trees::move_across`] of a directory, as rename(2) needs it. `replaces`: an empty directory at `to`
+    /// gives way, unless the move is refused. `is_wanted` is asked after the copying, when the move can still
+    /// be given up.
     #[doc(hidden)]
     pub async fn rename_across(
         &self,
@@ -113,8 +116,9 @@ impl Trees {
         Ok(())
     }
 
-    /// Removes the copies that killed moves of `original` have left in a directory. The original must be gone, so that no move of it
-    /// can succeed any more. A failure here does not fail the move, which is complete.
+    /// Removes the copies that killed moves of `original` have left in a directory. The original must be
+    /// gone, so that no move of it can succeed any more. A failure here does not fail the move, which is
+    /// complete.
     async fn remove_leftovers(&self, original: InodeId, directory: &ClusterPath) {
         let client = self.client();
         let Ok(found) = client.directory(directory).await else { return };
@@ -167,7 +171,8 @@ impl Trees {
         Ok((copy, began))
     }
 
-    /// Runs `copying`, and holds a key beside the copy meanwhile. If this program dies, the janitor removes the copy.
+    /// Runs `copying`, and holds a key beside the copy meanwhile. If this program dies, the janitor removes
+    /// the copy.
     async fn while_alive(&self, copy: &ClusterPath, copying: impl Future<Output = Result>) -> Result {
         let client = self.client();
         let sign = [copy.as_bytes(), MOVER].concat();
@@ -221,7 +226,8 @@ impl Trees {
 
     /// An unset end is now.
     async fn check_unchanged(&self, path: &ClusterPath, during: Range<Time>, otherwise: &str) -> Result {
-        // History lacks placeholders. They are looked for first, so that the diff has one that is published in between.
+        // History lacks placeholders. They are looked for first, so that the diff has one that is published
+        // in between.
         if during.end.is_unset() && placeholders::find(self, path).await?.is_some() {
             return Err(Error::refused(path, otherwise));
         }

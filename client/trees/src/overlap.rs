@@ -1,7 +1,8 @@
 //! Finds mounts through which the local end of a copy leads into its end in the cluster.
 //!
-//! Such a copy would copy its own copies without end, or remove its own source. The kernel's table says which directory of which
-//! cluster each mount shows, also for bind mounts. So the copy is refused before it changes anything.
+//! Such a copy would copy its own copies without end, or remove its own source. The kernel's table says which
+//! directory of which cluster each mount shows, also for bind mounts. So the copy is refused before it
+//! changes anything.
 
 use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
@@ -57,7 +58,8 @@ impl<'a> CopyEnds<'a> {
         CopyEnds { local, cluster, direction, removes: false, one_file_system: false, leaves_out: &|_| false }
     }
 
-    /// Refuses the copy if a mount leads from one end into the other. `view` is the tree that a source in the cluster is in.
+    /// Refuses the copy if a mount leads from one end into the other. `view` is the tree that a source in the
+    /// cluster is in.
     pub(crate) async fn check(&self, view: &View) -> Result {
         let client = view.client();
         for part in self.parts() {
@@ -105,8 +107,8 @@ impl<'a> CopyEnds<'a> {
         parts
     }
 
-    /// What the copy would do if the part `below` its local end is the directory `shown` of the cluster, and whether that is to remove its
-    /// source.
+    /// What the copy would do if the part `below` its local end is the directory `shown` of the cluster, and
+    /// whether that is to remove its source.
     fn harm(&self, below: &Path, shown: &Path, cluster: &Path) -> Option<(&'static str, bool)> {
         // The path of the inner one of the two, below the end that it is in.
         let (inner, is_in_local) = match (cluster.strip_prefix(shown), shown.strip_prefix(cluster)) {
@@ -121,7 +123,8 @@ impl<'a> CopyEnds<'a> {
         } else if self.removes {
             Some((SOURCE_INSIDE, true))
         } else {
-            // A directory may be copied to one above it, as within the cluster. The copy of a mount inside it may go anywhere.
+            // A directory may be copied to one above it, as within the cluster. The copy of a mount inside it
+            // may go anywhere.
             Some(("the copy could overwrite its own source", false)).filter(|_| below != Path::new(""))
         }
     }
@@ -154,8 +157,8 @@ impl Part {
         Ok(path)
     }
 
-    /// The table does not show `mount --at`. Such a mount refuses every change as read-only, although the table does not say so. It is
-    /// asked for one that changes nothing.
+    /// The table does not show `mount --at`. Such a mount refuses every change as read-only, although the
+    /// table does not say so. It is asked for one that changes nothing.
     fn shows_past(&self) -> bool {
         !self.mounted.read_only && rustix::fs::removexattr(&self.path, "user.eggs.none") == Err(Errno::ROFS)
     }

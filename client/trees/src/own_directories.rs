@@ -22,7 +22,8 @@ pub struct OwnDirectory {
     pub is_found: Option<bool>,
     /// `None`: it is gone or not marked yet, or a shard has not answered within seconds.
     pub usage: Option<Usage>,
-    /// The limit of the tightest quota at or above it, in bytes. `None` without a quota, or if it is not known.
+    /// The limit of the tightest quota at or above it, in bytes. `None` without a quota, or if it is not
+    /// known.
     pub quota_bytes: Option<u64>,
     /// What that quota has left.
     pub quota_bytes_left: Option<u64>,

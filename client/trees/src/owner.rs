@@ -30,8 +30,8 @@ options! {
 }
 
 impl Trees {
-    /// Changes the owner or group of what a path leads to, and returns the number of entries changed. As on Linux, a program loses its
-    /// set-user-id and set-group-id bits.
+    /// Changes the owner or group of what a path leads to, and returns the number of entries changed. As on
+    /// Linux, a program loses its set-user-id and set-group-id bits.
     pub fn chown<'a>(&'a self, path: &'a ClusterPath, options: &'a ChownOptions) -> Operation<'a, u64> {
         Box::pin(async move {
             let run = Run::new(self);

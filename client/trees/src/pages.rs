@@ -1,7 +1,8 @@
 //! Lists the directories of a tree in parallel, and calls a visitor for each page of entries.
 //!
-//! Other programs may remove entries during the walk. One rule, [`skips_vanished`], says what a directory means that is gone when its
-//! turn comes. Operations that read deleted entries, merge two listings or need an order use [`walk`] directly.
+//! Other programs may remove entries during the walk. One rule, [`skips_vanished`], says what a directory
+//! means that is gone when its turn comes. Operations that read deleted entries, merge two listings or need
+//! an order use [`walk`] directly.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -33,10 +34,12 @@ impl<S> Node<S> {
 pub(crate) trait PageVisitor: Send + Sync + 'static {
     type State: Send + Sync + 'static;
 
-    /// Whether it copies or deletes by what is listed, so that a vanished directory must never pass for an empty one.
+    /// Whether it copies or deletes by what is listed, so that a vanished directory must never pass for an
+    /// empty one.
     const NEEDS_EVERY_DIRECTORY: bool;
 
-    /// Whether [`placeholders`] are reported as left out, and are not in its pages. Nor are unfinished uploads of S3.
+    /// Whether [`placeholders`] are reported as left out, and are not in its pages. Nor are unfinished
+    /// uploads of S3.
     const LEAVES_OUT_PLACEHOLDERS: bool = false;
 
     /// Runs before the first page.
@@ -78,8 +81,9 @@ pub(crate) async fn visit<V: PageVisitor>(
     walk::visit(Arc::new(pager), roots, run).await
 }
 
-/// Whether a directory that is not found is skipped, as if it had been removed before the walk. It is an error instead if the caller has
-/// named it, if it is missing from history, or if the visitor needs every directory.
+/// Whether a directory that is not found is skipped, as if it had been removed before the walk. It is an
+/// error instead if the caller has named it, if it is missing from history, or if the visitor needs every
+/// directory.
 fn skips_vanished<V: PageVisitor>(view: &View, node: &Node<V::State>) -> bool {
     node.depth > 0 && view.time().is_unset() && !V::NEEDS_EVERY_DIRECTORY
 }

@@ -1,7 +1,7 @@
 //! New files that a mount has not published yet (SH-23). They look empty, whatever was written to them.
 //!
-//! A copy of a tree leaves them out, as a snapshot does, and keeps what the destination has under their names. A move that copies is
-//! refused, because it would take their names from their writers.
+//! A copy of a tree leaves them out, as a snapshot does, and keeps what the destination has under their
+//! names. A move that copies is refused, because it would take their names from their writers.
 
 use std::fmt::Display;
 use std::sync::{Arc, OnceLock};
@@ -88,7 +88,8 @@ impl Visitor for Search {
     }
 }
 
-/// Whether this is the directory with the parts of unfinished S3 uploads. No copy reads, writes or removes it.
+/// Whether this is the directory with the parts of unfinished S3 uploads. No copy reads, writes or removes
+/// it.
 pub(crate) fn is_uploads(name: &[u8], is_directory: bool) -> bool {
     is_directory && name == eggs_s3_core::key::UPLOADS.as_bytes()
 }

@@ -31,11 +31,14 @@ use crate::retention::collect_and_estimate;
 use crate::run::Run;
 use crate::{About, ClusterPath, Collectable, Error, Result, Trees};
 
-/// Part of a shard's refusal when a directory remembers no further former policies. Replicas store that text, so it stays.
+/// Part of a shard's refusal when a directory remembers no further former policies. Replicas store that text,
+/// so it stays.
 const TOO_OFTEN: &str = "changed too often within a day";
 
-/// One policy with its value, parsed from text: `span=4K:inline,64M:4+2`, `block=1M:FLASH,HDD`, `stripe=1M`, `share=on`, `cloud=1h`, `local=30d`, `spill=CLOUD`, `keep=30d`,
-/// `versions=100`, `daily=7`, `weekly=5`, `locked=on`, `versioning=on`, `noncurrent=30d`, `expire=90d`, `object-lock=on`, or `snapshot=30d,100v` for `keep` and `versions`. Sizes are powers of 1024.
+/// One policy with its value, parsed from text: `span=4K:inline,64M:4+2`, `block=1M:FLASH,HDD`, `stripe=1M`,
+/// `share=on`, `cloud=1h`, `local=30d`, `spill=CLOUD`, `keep=30d`, `versions=100`, `daily=7`, `weekly=5`,
+/// `locked=on`, `versioning=on`, `noncurrent=30d`, `expire=90d`, `object-lock=on`, or `snapshot=30d,100v` for
+/// `keep` and `versions`. Sizes are powers of 1024.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Setting(Parsed);
 
@@ -47,7 +50,8 @@ impl FromStr for Setting {
     }
 }
 
-/// Policies without values, parsed from the name of one, or from `all`. That leaves out `share`, which the root of a new cluster would lose.
+/// Policies without values, parsed from the name of one, or from `all`. That leaves out `share`, which the
+/// root of a new cluster would lose.
 #[derive(Debug, Clone, Default)]
 pub struct Kinds {
     stored: Vec<PolicyKind>,
@@ -220,7 +224,8 @@ impl PoliciesChanged {
 }
 
 impl Trees {
-    /// Sets and unsets policies of a directory. Only admins may change `share`, and how long the past is kept.
+    /// Sets and unsets policies of a directory. Only admins may change `share`, and how long the past is
+    /// kept.
     pub fn change_policies<'a>(
         &'a self,
         path: &'a ClusterPath,
@@ -238,8 +243,8 @@ impl Trees {
         })
     }
 
-    /// Predicts how a change would harm new files in a directory: they could not be written, or would survive fewer losses. Returns one
-    /// sentence for each risk, and changes nothing.
+    /// Predicts how a change would harm new files in a directory: they could not be written, or would survive
+    /// fewer losses. Returns one sentence for each risk, and changes nothing.
     pub async fn policy_risks(&self, path: &ClusterPath, change: &PolicyChange) -> Result<Vec<String>> {
         if change.stored.is_empty() {
             return Ok(Vec::new());
@@ -329,7 +334,8 @@ impl Trees {
         })
     }
 
-    /// Changes `versioning`, `noncurrent`, `expire` and `object-lock`. Returns whether the change is about them.
+    /// Changes `versioning`, `noncurrent`, `expire` and `object-lock`. Returns whether the change is about
+    /// them.
     async fn change_lifetimes(&self, path: &ClusterPath, change: &PolicyChange) -> Result<bool> {
         if change.lifetimes == Lifetimes::default() {
             return Ok(false);
@@ -365,7 +371,8 @@ pub struct Line {
     pub is_own: bool,
 }
 
-/// The policies that hold in a directory. All but `snapshot`, `span`, `block` and `stripe` are listed only if they are set there or above.
+/// The policies that hold in a directory. All but `snapshot`, `span`, `block` and `stripe` are listed only if
+/// they are set there or above.
 pub fn lines(policies: &DirectoryPolicies) -> Vec<Line> {
     let DirectoryPolicies { own, effective } = policies;
     let is_own = [own.snapshot.is_some(), own.span.is_some(), own.block.is_some(), own.stripe.is_some()];
@@ -400,7 +407,8 @@ pub fn texts(policies: &Policies) -> impl Iterator<Item = (&'static str, String)
     KINDS.into_iter().map(|(name, kind)| (name, text::text(policies, kind)))
 }
 
-/// The policy as version 0.1.0 shows it, also where that version stored it and it has no effect until it is set again.
+/// The policy as version 0.1.0 shows it, also where that version stored it and it has no effect until it is
+/// set again.
 fn stored_snapshot(policies: &Policies) -> Option<SnapshotPolicy> {
     let kept = text::snapshot_of(policies);
     kept.filter(|kept| *kept != SnapshotPolicy::default()).or(policies.snapshot).or(kept)

@@ -1,10 +1,11 @@
 //! Policies as they are typed and printed: one word each, `span=4K:inline,64K:mirror3,64M:4+2`.
 //!
-//! Sizes are powers of 1024 (`4K`, `64M`); rules are for spans (or blocks) of up to that size, in rising order. How
-//! long the past is kept is said in several words, `keep=30d versions=100 daily=7`, or as in version 0.1.0,
-//! `snapshot=30d,100v`.
+//! Sizes are powers of 1024 (`4K`, `64M`); rules are for spans (or blocks) of up to that size, in rising
+//! order. How long the past is kept is said in several words, `keep=30d versions=100 daily=7`, or as in
+//! version 0.1.0, `snapshot=30d,100v`.
 //!
-//! `tests/fuzz` compiles this file without the client, so it imports only `eggs_proto`, `sizes` and the durations.
+//! `tests/fuzz` compiles this file without the client, so it imports only `eggs_proto`, `sizes` and the
+//! durations.
 
 use std::time::Duration;
 
@@ -82,8 +83,8 @@ pub(crate) fn parse(text: &str) -> Result<Parsed, String> {
     Ok(Parsed::Stored { kind, value: Box::new(value) })
 }
 
-/// Whether `text` is the value that is printed as `printed`, also in other usual words. `keep=never` is left out, since it may mean both
-/// "nothing" and "forever".
+/// Whether `text` is the value that is printed as `printed`, also in other usual words. `keep=never` is left
+/// out, since it may mean both "nothing" and "forever".
 fn means(text: &str, printed: &str) -> bool {
     let others: &[&str] = match printed {
         "all" => &["forever", "always", "unlimited"],
@@ -215,7 +216,8 @@ pub(crate) fn kind(name: &str) -> Result<PolicyKind, String> {
     })
 }
 
-/// The last rule needs no size. If it is the only one, the shortest files stay inline, as they do without a policy.
+/// The last rule needs no size. If it is the only one, the shortest files stay inline, as they do without a
+/// policy.
 fn span(text: &str) -> Result<SpanPolicy, String> {
     let count = text.split(',').count();
     let rule = |(n, rule): (usize, &str)| {

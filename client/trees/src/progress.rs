@@ -17,7 +17,8 @@ struct Counters {
     before: AtomicU64,
     /// Grows while the source is being searched.
     bytes_total: AtomicU64,
-    /// The number of files that were compared with their copies, or are being compared, and the path of the last one.
+    /// The number of files that were compared with their copies, or are being compared, and the path of the
+    /// last one.
     compared: AtomicU64,
     comparing: Mutex<String>,
     /// The number of [`Progress::copying`] that have not ended.
@@ -35,7 +36,8 @@ thread_local! {
 #[derive(Debug, Clone, Default)]
 pub struct Progress {
     counts: Arc<Counters>,
-    /// The most bytes per second, and the time at which all bytes counted so far may have been sent at this rate.
+    /// The most bytes per second, and the time at which all bytes counted so far may have been sent at this
+    /// rate.
     limit: Option<Arc<(u64, Mutex<Instant>)>>,
 }
 
@@ -77,8 +79,8 @@ impl Progress {
         self.counts.is_read.load(Relaxed)
     }
 
-    /// A counter for the client, which reports how far a file is. Its first `before` bytes were copied by another run. Only `share` of
-    /// its bytes are sent: the rest are holes.
+    /// A counter for the client, which reports how far a file is. Its first `before` bytes were copied by
+    /// another run. Only `share` of its bytes are sent: the rest are holes.
     pub(crate) fn counter(&self, mut before: u64, share: f64) -> impl FnMut(u64) + Send + use<> {
         let progress = self.clone();
         progress.counts.bytes.fetch_add(before, Relaxed);
@@ -124,8 +126,9 @@ impl Progress {
 
     /// Does work that copies, no faster than [`Progress::limited`] allows.
     ///
-    /// The work is not polled while it is too early. Its thread must not sleep instead: a task cannot be aborted in its sleep, and would
-    /// wake up in a runtime that has been shut down, where every timer panics.
+    /// The work is not polled while it is too early. Its thread must not sleep instead: a task cannot be
+    /// aborted in its sleep, and would wake up in a runtime that has been shut down, where every timer
+    /// panics.
     pub(crate) async fn copying<T>(&self, work: impl Future<Output = T>) -> T {
         self.counts.copying.fetch_add(1, Relaxed);
         let mut work = std::pin::pin!(work);

@@ -15,7 +15,8 @@ pub struct Published {
 }
 
 impl Trees {
-    /// Puts `staging` in the place of `destination` atomically, as [`Client::publish`](eggs_client::Client::publish) describes.
+    /// Puts `staging` in the place of `destination` atomically, as
+    /// [`Client::publish`](eggs_client::Client::publish) describes.
     pub fn publish<'a>(
         &'a self,
         staging: &'a ClusterPath,

@@ -26,7 +26,8 @@ const UNASKED_MAX: usize = 4096;
 options! {
     /// Options of [`Trees::purge`]. Without any, it purges all that was deleted, however recently.
     pub struct PurgeOptions {
-        /// Purges only what was deleted longer ago than this. The cluster's time counts, so a wrong clock here purges nothing younger.
+        /// Purges only what was deleted longer ago than this. The cluster's time counts, so a wrong clock
+        /// here purges nothing younger.
         older_than: Option<Duration>,
         /// Purges only what was deleted before this instant.
         before: Option<Time>,
@@ -61,7 +62,8 @@ pub struct Purged {
     pub names: u64,
     /// Entries that stay, for example because a snapshot keeps them.
     pub refused: u64,
-    /// Purged files that stay stored while others share their contents, and their bytes. A dry run does not count them.
+    /// Purged files that stay stored while others share their contents, and their bytes. A dry run does not
+    /// count them.
     pub shared_files: u64,
     pub shared_bytes: u64,
     /// In the order of [`Need::ALL`].
@@ -72,7 +74,8 @@ pub struct Purged {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Spared {
-    /// For programs: `snapshot`, `in_use`, `old_name`, `hard_link` or `object_lock`. Later versions may have more.
+    /// For programs: `snapshot`, `in_use`, `old_name`, `hard_link` or `object_lock`. Later versions may have
+    /// more.
     pub need: &'static str,
     /// For people: it completes "kept by".
     pub keeper: &'static str,
@@ -90,12 +93,13 @@ impl Purged {
 impl Trees {
     /// Removes deleted entries permanently: they disappear from history, and their space becomes free.
     ///
-    /// If `path` is a deleted name, this purges all that was deleted under it, with the contents of directories. If it is a directory
-    /// that exists, this purges all that was deleted in it and below.
+    /// If `path` is a deleted name, this purges all that was deleted under it, with the contents of
+    /// directories. If it is a directory that exists, this purges all that was deleted in it and below.
     ///
-    /// It spares what a snapshot or an object lock keeps, what another client has open, a file that retention keeps under a former name outside the user's
-    /// grants, what `publish` has replaced outside `path` while retention keeps it there, and the old versions of a file with a hard link
-    /// outside `path`. Each is refused, but in a directory that exists all but the first kind are only [counted](Purged::spared).
+    /// It spares what a snapshot or an object lock keeps, what another client has open, a file that retention
+    /// keeps under a former name outside the user's grants, what `publish` has replaced outside `path` while
+    /// retention keeps it there, and the old versions of a file with a hard link outside `path`. Each is
+    /// refused, but in a directory that exists all but the first kind are only [counted](Purged::spared).
     pub fn purge<'a>(&'a self, path: &'a ClusterPath, options: &'a PurgeOptions) -> Operation<'a, Purged> {
         Box::pin(async move {
             let run = Run::new(self);
@@ -193,7 +197,8 @@ impl Scope {
         Scope { is_tree: true, links: 0, top: Some(top) }
     }
 
-    /// For the entries that had the last name of `path`. Only the last name of what `publish` has replaced means that itself.
+    /// For the entries that had the last name of `path`. Only the last name of what `publish` has replaced
+    /// means that itself.
     fn name(path: &ClusterPath) -> Scope {
         Scope { top: (!is_replaced_name(path.as_bytes())).then_some(InodeId::NULL), ..Scope::NAME }
     }
@@ -258,7 +263,8 @@ impl Visitor for PurgeTree {
 }
 
 impl PurgeTree {
-    /// Old versions of files with hard links come last, when it is known how many of their names the purge covers.
+    /// Old versions of files with hard links come last, when it is known how many of their names the purge
+    /// covers.
     async fn all(
         self: &Arc<Self>,
         path: &ClusterPath,
@@ -317,8 +323,8 @@ impl PurgeTree {
         Ok(true)
     }
 
-    /// Purges the deleted files and links of the name. Returns the directories to visit: deleted ones, and that of `found`, which has the
-    /// name now.
+    /// Purges the deleted files and links of the name. Returns the directories to visit: deleted ones, and
+    /// that of `found`, which has the name now.
     async fn roots(
         &self,
         path: &ClusterPath,
@@ -456,7 +462,8 @@ impl PurgeTree {
         Ok(())
     }
 
-    /// Purges files and links. Deleted directories are visited first, also those that stay because they are too young.
+    /// Purges files and links. Deleted directories are visited first, also those that stay because they are
+    /// too young.
     async fn purge(&self, node: &Node, deaths: Vec<Death>, entered: &mut Entered<Node>) -> Result {
         let &Node { inode: directory, ref path, scope, .. } = node;
         let (below, others): (Vec<_>, Vec<_>) =
@@ -502,7 +509,8 @@ impl PurgeTree {
         let (upkeep, (links, files)) =
             (Upkeep::new(self.run.client()), files.partition::<Vec<_>, _>(|file| file.is_link()));
         let mut sizes = HashMap::from_iter(upkeep.own_sizes(files, |_| true).await?);
-        // At an instant, the number of a file's links includes the deleted ones. Its bytes go with the last of them.
+        // At an instant, the number of a file's links includes the deleted ones. Its bytes go with the last
+        // of them.
         let view = self.run.client().at(self.run.client().now());
         for link in links {
             let Some(file) = unless_missing(view.stat_inode(link).await)? else { continue };
@@ -524,8 +532,8 @@ impl PurgeTree {
         Ok(anchors)
     }
 
-    /// A link of this anchor was purged. Returns the anchor if that was its last link, because the shard leaves versions to the collector
-    /// if they are many, or a reader holds them.
+    /// A link of this anchor was purged. Returns the anchor if that was its last link, because the shard
+    /// leaves versions to the collector if they are many, or a reader holds them.
     async fn after_link(&self, anchor: Node) -> Result<Option<Node>> {
         if self.dry_run {
             self.meet_link(anchor.inode, None);

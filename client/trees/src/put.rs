@@ -1,7 +1,7 @@
 //! Copies local files and directories into the cluster.
 //!
-//! Directories are made from the top, many at once. The small files in each are sent in batches, and the others are
-//! streamed. A common budget limits the memory of all of them.
+//! Directories are made from the top, many at once. The small files in each are sent in batches, and the
+//! others are streamed. A common budget limits the memory of all of them.
 
 pub(crate) mod files;
 
@@ -54,14 +54,16 @@ impl fmt::Debug for Input {
 }
 
 impl Trees {
-    /// Copies local files and directories into the cluster, with their permissions, owners, modification times and extended attributes.
+    /// Copies local files and directories into the cluster, with their permissions, owners, modification
+    /// times and extended attributes.
     ///
-    /// A single file is copied to `destination`, or into it if that is a directory. The contents of a single directory are copied into
-    /// `destination`, which is made if it is missing. With several sources, or a `/` at the end of `destination`, every source is copied
-    /// into that directory under its own name. A file appears when it is complete.
+    /// A single file is copied to `destination`, or into it if that is a directory. The contents of a single
+    /// directory are copied into `destination`, which is made if it is missing. With several sources, or a
+    /// `/` at the end of `destination`, every source is copied into that directory under its own name. A file
+    /// appears when it is complete.
     ///
-    /// Below a setgid directory, copies get its group in place of this user's. Those without an ACL get its default ACL.
-    /// If the cluster's user has a uid and gid, all copies belong to those.
+    /// Below a setgid directory, copies get its group in place of this user's. Those without an ACL get its
+    /// default ACL. If the cluster's user has a uid and gid, all copies belong to those.
     pub fn put<'a>(
         &'a self,
         sources: Vec<Input>,
@@ -121,12 +123,14 @@ pub(crate) struct Node {
     metadata: Metadata,
     xattrs: Xattrs,
     path: ClusterPath,
-    /// The directory in which it is made or found. With `is_destination`: the existing one that gets its contents.
+    /// The directory in which it is made or found. With `is_destination`: the existing one that gets its
+    /// contents.
     directory: Directory,
     is_destination: bool,
     /// Knows what `directory` passes on.
     uploader: Arc<Uploader>,
-    /// The directory that was made for it. It is not looked up again, since a tree may be deeper than paths are long.
+    /// The directory that was made for it. It is not looked up again, since a tree may be deeper than paths
+    /// are long.
     made: Option<InodeId>,
 }
 
@@ -242,7 +246,8 @@ async fn put_stream(
     Ok(())
 }
 
-/// Adds up the sizes of local trees in the background, if the progress is read. That ends when the result is dropped.
+/// Adds up the sizes of local trees in the background, if the progress is read. That ends when the result is
+/// dropped.
 fn scan_sizes(progress: &Progress, trees: Vec<PathBuf>) -> Arc<Progress> {
     let scan = Arc::new(progress.clone());
     if trees.is_empty() || !progress.is_read() {

@@ -36,7 +36,8 @@ pub struct Removed {
 }
 
 impl Trees {
-    /// Removes a file, a link or a directory. It can be undeleted for as long as the policies of its directory say.
+    /// Removes a file, a link or a directory. It can be undeleted for as long as the policies of its
+    /// directory say.
     pub fn remove<'a>(&'a self, path: &'a ClusterPath, options: &'a RemoveOptions) -> Operation<'a, Removed> {
         Box::pin(async move {
             let run = Run::new(self);

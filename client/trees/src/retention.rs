@@ -1,4 +1,5 @@
-//! Which deleted entries the collector would remove, and when. Uses the collector's own rules, and removes nothing.
+//! Which deleted entries the collector would remove, and when. Uses the collector's own rules, and removes
+//! nothing.
 
 mod preview;
 
@@ -43,8 +44,8 @@ pub struct FormerPolicy {
 }
 
 impl Trees {
-    /// How long the cluster keeps what had `path` at the instant `at`. `None` if that still has the path, or if nothing is collected
-    /// because some host is not upgraded.
+    /// How long the cluster keeps what had `path` at the instant `at`. `None` if that still has the path, or
+    /// if nothing is collected because some host is not upgraded.
     pub fn kept_until<'a>(
         &'a self,
         path: &'a ClusterPath,
@@ -91,8 +92,8 @@ async fn kept_until(client: &Client, path: &ClusterPath, at: Time) -> Result<Opt
     }))
 }
 
-/// Everything that decides which dead entries are removed at one instant: snapshots, policies, and where directories
-/// were.
+/// Everything that decides which dead entries are removed at one instant: snapshots, policies, and where
+/// directories were.
 struct Retention {
     client: Client,
     upkeep: Upkeep,
@@ -102,8 +103,8 @@ struct Retention {
 }
 
 impl Retention {
-    /// For the present instant. `None` until all hosts are upgraded: before that, nothing is removed and there are no
-    /// snapshots.
+    /// For the present instant. `None` until all hosts are upgraded: before that, nothing is removed and
+    /// there are no snapshots.
     async fn read(client: &Client) -> Result<Option<Retention>, ClientError> {
         let map = client.cluster_map().await?;
         if map.level < LEVEL_PAST {
@@ -135,7 +136,8 @@ impl Retention {
         }
     }
 
-    /// What becomes of an entry that the rule of its directory does not keep any more. Adds the attributes of a file of another shard.
+    /// What becomes of an entry that the rule of its directory does not keep any more. Adds the attributes of
+    /// a file of another shard.
     async fn released(&self, directory: InodeId, entry: &mut pb::Entry) -> Result<Verdict, ClientError> {
         let older = self.keepers.older_names(&self.upkeep, entry).await?;
         let mut version = self.keepers.version(&self.upkeep, directory, entry, older).await?;
@@ -157,8 +159,8 @@ impl Retention {
     }
 }
 
-/// Asks the janitor to look at all dead entries in a directory and below. If it has too many jobs, that is no error:
-/// its regular look comes later.
+/// Asks the janitor to look at all dead entries in a directory and below. If it has too many jobs, that is no
+/// error: its regular look comes later.
 pub(crate) async fn collect_soon(client: &Client, directory: InodeId, path: impl fmt::Display) -> Result {
     let job = Upkeep::new(client).put_collection(directory, &path.to_string()).await;
     unless_refused(job).about(path).map(drop)
@@ -194,7 +196,8 @@ fn former_lifetime(word: Lifetime, said: &[Said], now: Time) -> Option<FormerPol
     Some(FormerPolicy { name: word.name(), text: lifetime_text(word, said.value), until: said.ends })
 }
 
-/// When the last of the policies that were set before ends, so that only the present ones hold. `now` if none of them still holds.
+/// When the last of the policies that were set before ends, so that only the present ones hold. `now` if none
+/// of them still holds.
 fn in_force_from(rule: &Rule, now: Time) -> Time {
     let noncurrent = rule.noncurrent.times().copied().collect::<Vec<_>>();
     let before = [&rule.keep, &rule.versions, &noncurrent].into_iter().flat_map(|said| still_hold(said, now));

@@ -84,7 +84,8 @@ impl Run {
         self.report(Event::Refused(&error))
     }
 
-    /// Runs `work`. Returns false if quotas have refused some paths, and nothing else has failed. Those refusals are not reported.
+    /// Runs `work`. Returns false if quotas have refused some paths, and nothing else has failed. Those
+    /// refusals are not reported.
     pub(crate) async fn fits(&self, work: impl Future<Output = Result>) -> Result<bool> {
         *self.0.deferred.lock() = Some(Vec::new());
         let result = work.await;
@@ -113,8 +114,9 @@ impl Run {
         page.or_else(|error| self.listing_failed(listing, error, broken).map(|()| None))
     }
 
-    /// Returns the error of a listing, unless it comes after the last page: history may lack names whose old versions were collected.
-    /// That is reported, and sets `broken`. The rest of the directory, and everything below it, can be read all the same.
+    /// Returns the error of a listing, unless it comes after the last page: history may lack names whose old
+    /// versions were collected. That is reported, and sets `broken`. The rest of the directory, and
+    /// everything below it, can be read all the same.
     pub(crate) fn listing_failed(&self, listing: &Listing, error: Error, broken: &mut bool) -> Result {
         if !listing.has_ended() {
             return Err(error);

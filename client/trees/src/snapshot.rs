@@ -19,9 +19,11 @@ use crate::{About, ClusterPath, DirectoryPaths, Error, Result, Trees, times};
 const NAMED_MAX: usize = 8;
 
 options! {
-    /// Options of [`Trees::create_snapshot`]. Without any, the snapshot is of this instant and stays until it is removed.
+    /// Options of [`Trees::create_snapshot`]. Without any, the snapshot is of this instant and stays until it
+    /// is removed.
     pub struct SnapshotOptions {
-        /// Keeps the directory that had the path at this instant, as it was then. It may have been deleted since.
+        /// Keeps the directory that had the path at this instant, as it was then. It may have been deleted
+        /// since.
         at: Time,
         /// The cluster removes the snapshot after this time.
         lifetime: Option<Duration>,
@@ -48,7 +50,8 @@ impl fmt::Display for SnapshotOf {
 }
 
 impl Trees {
-    /// Keeps a directory readable as it is now, with everything below it. It takes no time and no space, however large the directory is.
+    /// Keeps a directory readable as it is now, with everything below it. It takes no time and no space,
+    /// however large the directory is.
     pub fn create_snapshot<'a>(
         &'a self,
         name: &'a str,
@@ -61,8 +64,9 @@ impl Trees {
         })
     }
 
-    /// As [`Trees::create_snapshot`], and for its `lifetime`, which is required, no login can remove it or purge what it has. Needs an admin
-    /// of the cluster. With the name and instant of a snapshot that exists, this locks that one, or extends its lock.
+    /// As [`Trees::create_snapshot`], and for its `lifetime`, which is required, no login can remove it or
+    /// purge what it has. Needs an admin of the cluster. With the name and instant of a snapshot that exists,
+    /// this locks that one, or extends its lock.
     pub fn create_locked_snapshot<'a>(
         &'a self,
         name: &'a str,
@@ -85,10 +89,11 @@ impl Trees {
         let client = &self.client;
         let directory = client.at(options.at).directory(path).await.about(path)?;
         if !options.at.is_unset() {
-            // No snapshot brings back what was purged. The first page is refused if the directory lacks names. Single names cannot lack
-            // their versions, since the collector takes nothing that died as recently as the oldest instant of a new snapshot.
-            // Directories below are not checked: there may be millions, and a snapshot is made at once. Operations that read them at this
-            // instant say which ones are not whole.
+            // No snapshot brings back what was purged. The first page is refused if the directory lacks
+            // names. Single names cannot lack their versions, since the collector takes nothing that died as
+            // recently as the oldest instant of a new snapshot. Directories below are not checked: there may
+            // be millions, and a snapshot is made at once. Operations that read them at this instant say
+            // which ones are not whole.
             directory
                 .list(ListOptions { page: 1, ..ListOptions::default() })
                 .next_page()
@@ -98,7 +103,8 @@ impl Trees {
         Ok(Snapshot {
             name: name.to_owned(),
             directory: directory.inode(),
-            // The answer of a shard has just brought the cluster's time up to date, so a snapshot of now has all earlier changes.
+            // The answer of a shard has just brought the cluster's time up to date, so a snapshot of now has
+            // all earlier changes.
             instant: options.at,
             until: options.lifetime.map(|lifetime| client.date().saturating_add(lifetime)),
             made_by: match (&options.made_by, client.login()) {
@@ -110,8 +116,8 @@ impl Trees {
         })
     }
 
-    /// All snapshots, or those of the directories that have or had `path`, by path and instant. Those that a policy has made get the
-    /// present path of their directory, or `inode 0x…` if it was deleted.
+    /// All snapshots, or those of the directories that have or had `path`, by path and instant. Those that a
+    /// policy has made get the present path of their directory, or `inode 0x…` if it was deleted.
     pub fn snapshots<'a>(&'a self, path: Option<&'a ClusterPath>) -> BoxFuture<'a, Result<Vec<Snapshot>>> {
         Box::pin(async move {
             Ok(self.listed_snapshots(path).await?.into_iter().map(|listed| listed.snapshot).collect())
@@ -147,7 +153,8 @@ impl Trees {
         })
     }
 
-    /// Removes a snapshot. What only this one kept is soon removed permanently, so this fails if a path could mean several directories.
+    /// Removes a snapshot. What only this one kept is soon removed permanently, so this fails if a path could
+    /// mean several directories.
     pub fn remove_snapshot<'a>(&'a self, name: &'a str, of: &'a SnapshotOf) -> BoxFuture<'a, Result> {
         Box::pin(async move {
             let directory = self.directory_of_snapshot(name, of).await?;
@@ -194,8 +201,9 @@ struct Candidates {
 }
 
 impl Candidates {
-    /// Finds the snapshots of the directory that has the path now, and of others that had it: a directory may have been moved or deleted
-    /// since, and its snapshots still take space. With a name, finds only those that can be removed by it.
+    /// Finds the snapshots of the directory that has the path now, and of others that had it: a directory may
+    /// have been moved or deleted since, and its snapshots still take space. With a name, finds only those
+    /// that can be removed by it.
     async fn by(
         client: &Client,
         mut all: Vec<Listed>,
@@ -210,8 +218,8 @@ impl Candidates {
         let there = directory.as_ref().ok().copied();
         all.retain(|(_, snapshot)| name.is_none_or(|name| snapshot.name == name));
         let (mut snapshots, others) = by_path(all, there, &escape(path.as_bytes()));
-        // A removal takes what is listed with this path, if there is any. Deleted directories whose snapshots have no path are listed
-        // by their inodes.
+        // A removal takes what is listed with this path, if there is any. Deleted directories whose snapshots
+        // have no path are listed by their inodes.
         if snapshots.is_empty() || name.is_none() {
             snapshots.extend(of_deleted(client, path, others).await?);
         }
@@ -228,8 +236,8 @@ impl Candidates {
         }
     }
 
-    /// The directory whose snapshot `name` is removed. If several directories have one, the user must say which, because nothing brings
-    /// back what only a snapshot has kept.
+    /// The directory whose snapshot `name` is removed. If several directories have one, the user must say
+    /// which, because nothing brings back what only a snapshot has kept.
     fn only_one(mut self, name: &str) -> Result<InodeId, String> {
         match &self.snapshots[..] {
             [] => return Err(format!("the directory has no snapshot {name}")),
@@ -254,7 +262,8 @@ impl Candidates {
     }
 }
 
-/// Separates the snapshots of the directory that has a path now, and those that were made under the path, from all others.
+/// Separates the snapshots of the directory that has a path now, and those that were made under the path,
+/// from all others.
 fn by_path(snapshots: Vec<Listed>, there: Option<InodeId>, path: &str) -> (Vec<Listed>, Vec<Listed>) {
     snapshots.into_iter().partition(|(listed_at, snapshot)| {
         there == Some(*listed_at) || there == Some(snapshot.directory) || snapshot.path == path
@@ -264,8 +273,8 @@ fn by_path(snapshots: Vec<Listed>, there: Option<InodeId>, path: &str) -> (Vec<L
 /// Those of the snapshots whose directories were deleted under a path.
 async fn of_deleted(client: &Client, path: &ClusterPath, mut snapshots: Vec<Listed>) -> Result<Vec<Listed>> {
     let mut missing: BTreeSet<InodeId> = snapshots.iter().map(|(listed_at, _)| *listed_at).collect();
-    // The directories above may have been deleted, too. They were there at the instant of the snapshot. All snapshots together have at
-    // most `PINS_MAX` instants.
+    // The directories above may have been deleted, too. They were there at the instant of the snapshot. All
+    // snapshots together have at most `PINS_MAX` instants.
     let instants: BTreeSet<Time> =
         snapshots.iter().map(|(_, snapshot)| snapshot.instant).chain([Time::ZERO]).collect();
     let mut looked_at = BTreeSet::new();

@@ -1,8 +1,8 @@
 //! Makes a directory like another one by copying the differences.
 //!
-//! Each directory of the destination is listed and remembered as numbers ([`compare`]). The code of `put`, `get` and `copy`
-//! copies what the source has beside that. Names that the source lacks are removed at the end, if every copy succeeded
-//! ([`delete`]).
+//! Each directory of the destination is listed and remembered as numbers ([`compare`]). The code of `put`,
+//! `get` and `copy` copies what the source has beside that. Names that the source lacks are removed at the
+//! end, if every copy succeeded ([`delete`]).
 
 mod compare;
 mod copier;
@@ -45,7 +45,8 @@ pub struct Synced {
     pub has_started: bool,
     pub copied: Copied,
     pub same_files: u64,
-    /// Files of which only permissions, owners or extended attributes were set. A dry run does not count them.
+    /// Files of which only permissions, owners or extended attributes were set. A dry run does not count
+    /// them.
     pub changed_attributes: u64,
     /// Files, and whole directories.
     pub removed: u64,
@@ -56,12 +57,14 @@ pub struct Synced {
 impl Trees {
     /// Makes the directory `destination` like `source`. One of them or both must be in the cluster.
     ///
-    /// Files with the same size and modification time are not copied again. Within the cluster they must have the same checksum, too.
-    /// Their permissions, owners, ACLs and extended attributes are set if they differ, and so is what S3 knows of them.
-    /// A file in the cluster that is known to have lost data is copied again ([`Event::Damaged`](crate::Event::Damaged)).
+    /// Files with the same size and modification time are not copied again. Within the cluster they must have
+    /// the same checksum, too. Their permissions, owners, ACLs and extended attributes are set if they
+    /// differ, and so is what S3 knows of them. A file in the cluster that is known to have lost data is
+    /// copied again ([`Event::Damaged`](crate::Event::Damaged)).
     ///
-    /// `destination` and the directories above it are made if they are missing. If it ends with `/`, the source is copied into it under
-    /// its own name. If a mount of the cluster leads from one of the two into the other, nothing is copied.
+    /// `destination` and the directories above it are made if they are missing. If it ends with `/`, the
+    /// source is copied into it under its own name. If a mount of the cluster leads from one of the two into
+    /// the other, nothing is copied.
     pub fn sync<'a>(
         &'a self,
         source: &'a Location,
@@ -76,8 +79,9 @@ impl Trees {
         })
     }
 
-    /// Makes the directory `to` like the directory `from` of another cluster, as [`Trees::sync`] does within one. `source` is a client
-    /// of that cluster, and only reads. Contents pass through memory. [`SyncOptions::at`] is an instant of the source.
+    /// Makes the directory `to` like the directory `from` of another cluster, as [`Trees::sync`] does within
+    /// one. `source` is a client of that cluster, and only reads. Contents pass through memory.
+    /// [`SyncOptions::at`] is an instant of the source.
     pub fn sync_from_cluster<'a>(
         &'a self,
         source: &'a Client,
@@ -121,7 +125,8 @@ pub(crate) struct Remote<'a> {
     pub(crate) earlier: Option<Earlier>,
 }
 
-/// With a forgotten address, a directory would be made like its own past. And a copy of a cluster's data has its id, but other inodes.
+/// With a forgotten address, a directory would be made like its own past. And a copy of a cluster's data has
+/// its id, but other inodes.
 pub(crate) fn check_other_cluster(source: &Client, destination: &Client) -> Result {
     if source.cluster_id() == destination.cluster_id() {
         Err(Error::invalid("the login of the source is for the cluster of the destination"))
@@ -232,7 +237,8 @@ async fn copy_and_remove(syncer: &Arc<SyncTree>, root: Node) -> Result {
     Ok(())
 }
 
-/// A rollback or a follower must not fail if its result fits a quota. So if the copies do not fit yet, this only finds what to remove.
+/// A rollback or a follower must not fail if its result fits a quota. So if the copies do not fit yet, this
+/// only finds what to remove.
 async fn copy_or_find_room(syncer: &Arc<SyncTree>, root: &Node) -> Result {
     let transfer = &syncer.copier.transfer;
     let mirrors = syncer.options.delete && (syncer.is_rollback || transfer.remote.is_some());
@@ -251,7 +257,8 @@ async fn copy_or_find_room(syncer: &Arc<SyncTree>, root: &Node) -> Result {
     visit_again(syncer, root.clone()).await
 }
 
-/// Whether the whole source fits the quotas of a follower's copy. History has no totals, so a rollback must try.
+/// Whether the whole source fits the quotas of a follower's copy. History has no totals, so a rollback must
+/// try.
 async fn may_fit(syncer: &SyncTree, root: &Node) -> eggs_client::Result<bool> {
     let transfer = &syncer.copier.transfer;
     let (Some(source), ReadEnd::Cluster(top, _), WriteEnd::Cluster(copy, _)) =

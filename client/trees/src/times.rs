@@ -1,7 +1,7 @@
 //! Times as people type and read them.
 //!
-//! A text is parsed without a cluster, so that nonsense is refused early. `10min` and `yesterday` become instants later,
-//! since the time of the cluster is needed for that ([`Typed::past`]).
+//! A text is parsed without a cluster, so that nonsense is refused early. `10min` and `yesterday` become
+//! instants later, since the time of the cluster is needed for that ([`Typed::past`]).
 
 mod durations;
 mod zone;
@@ -27,7 +27,8 @@ pub const FORMS: &str = "10min or '2h 30m ago', 'yesterday 18:00', 9:00 (today),
 /// The most common of them, for errors.
 const EXAMPLES: &str = "10min, 'yesterday 18:00' or 2026-12-01";
 
-/// Dates as other programs print them, without their zones: git and `date`, RFC 2822, and `date` in English locales.
+/// Dates as other programs print them, without their zones: git and `date`, RFC 2822, and `date` in English
+/// locales.
 const PRINTED: [&str; 5] = [
     "%a %b %d %H:%M:%S %Y",
     "%a, %d %b %Y %H:%M:%S",
@@ -70,7 +71,8 @@ impl Typed {
         zoned.or_else(local).ok_or_else(|| format!("'{text}' is not a valid time (try {EXAMPLES})"))
     }
 
-    /// The text, if it is a short number without a unit. It means nanoseconds after 1970, which few people intend.
+    /// The text, if it is a short number without a unit. It means nanoseconds after 1970, which few people
+    /// intend.
     pub fn short_number(&self) -> Option<i64> {
         let is_short = matches!(self.form, Form::Exact(at) if at.as_second().abs() < 10);
         self.text.parse().ok().filter(|&number| number != 0 && is_short)
@@ -89,8 +91,8 @@ impl Typed {
     /// The instant of the past that the text means, if it is `now` in the cluster.
     pub fn past(&self, now: Time) -> Result<Time, String> {
         let at = self.limit(now)?;
-        // A time is in the future only if it is so by the clock of this host and by that of a server, which may be a
-        // little ahead.
+        // A time is in the future only if it is so by the clock of this host and by that of a server, which
+        // may be a little ahead.
         if at > now.saturating_add(CLOCK_OFFSET_MAX).max(self::now()) {
             let text = &self.text;
             return Err(format!("'{text}' is in the future; try {EXAMPLES}"));
@@ -103,7 +105,8 @@ impl Typed {
         self.instant(now, &TimeZone::system())
     }
 
-    /// The instant that `read` finds in the cluster of `client`, whose instants may be ahead of the [dates](Client::date).
+    /// The instant that `read` finds in the cluster of `client`, whose instants may be ahead of the
+    /// [dates](Client::date).
     pub(crate) fn in_cluster(
         &self,
         client: &Client,
@@ -167,8 +170,9 @@ fn out_of_range(_: jiff::Error) -> String {
     "is out of range".to_owned()
 }
 
-/// A number alone is nanoseconds since 1970, as in JSON. Those with the length of what `date +%s` prints are seconds. Other numbers of
-/// about that length are refused: they may be milliseconds, or a date without dashes.
+/// A number alone is nanoseconds since 1970, as in JSON. Those with the length of what `date +%s` prints are
+/// seconds. Other numbers of about that length are refused: they may be milliseconds, or a date without
+/// dashes.
 fn number(text: &str) -> Result<Option<Form>, String> {
     let whole = text.split_once('.').map_or(text, |(whole, _)| whole);
     let timestamp = match whole.parse::<i128>() {
@@ -185,7 +189,8 @@ fn number(text: &str) -> Result<Option<Form>, String> {
     Ok(timestamp.map(Form::Exact))
 }
 
-/// Seconds with a fraction. A float would be off by some hundred nanoseconds, so it reads only what has an exponent.
+/// Seconds with a fraction. A float would be off by some hundred nanoseconds, so it reads only what has an
+/// exponent.
 fn since_1970(seconds: &str) -> Option<Timestamp> {
     let float = || Duration::try_from_secs_f64(seconds.parse().ok()?).ok()?.as_nanos().try_into().ok();
     let (whole, fraction) = seconds.split_once('.').unwrap_or((seconds, ""));
@@ -313,8 +318,8 @@ pub fn age(time: Time, now: Time) -> String {
     format!("{} ago", short_duration(now.since(time).as_secs()))
 }
 
-/// When the registry last heard of a host, disk or janitor. The time is unset if that was before its present leader was elected:
-/// leaders do not pass on what they have heard.
+/// When the registry last heard of a host, disk or janitor. The time is unset if that was before its present
+/// leader was elected: leaders do not pass on what they have heard.
 pub fn last_seen(time: Time, now: Time) -> String {
     if time.is_unset() {
         "not seen since the registry elected its leader".to_owned()

@@ -1,4 +1,5 @@
-//! The sizes of directories. The cluster knows those of the present, and those of the past are added up from listings.
+//! The sizes of directories. The cluster knows those of the present, and those of the past are added up from
+//! listings.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,11 +17,13 @@ use crate::{About, ClusterPath, Event, Operation, Result, Totals, TreePath, Tree
 options! {
     /// Options of [`Trees::totals`].
     pub struct TotalsOptions {
-        /// Also reports the directories that are at most this far below the path. The default is 0: only the path itself.
+        /// Also reports the directories that are at most this far below the path. The default is 0: only the
+        /// path itself.
         report_depth: u32,
         /// Also reports deleted directories in which something is kept. A view of the past ignores this.
         with_deleted: bool,
-        /// Reads every directory if a shard is slow. The default is to give the [stored totals](Usage::is_stored) then.
+        /// Reads every directory if a shard is slow. The default is to give the [stored
+        /// totals](Usage::is_stored) then.
         exact: bool,
         /// Gives the stored totals without asking all shards first. `exact` overrides this.
         stored: bool,
@@ -37,8 +40,8 @@ impl TotalsOptions {
 }
 
 impl Trees {
-    /// Adds up what is below a directory, like `du`. A link at the end of `path` is followed, and a file counts as itself. A directory
-    /// above the user's grants has only what is granted below it.
+    /// Adds up what is below a directory, like `du`. A link at the end of `path` is followed, and a file
+    /// counts as itself. A directory above the user's grants has only what is granted below it.
     ///
     /// Reports [`Event::Summed`] for a directory after those in it.
     pub fn totals<'a>(

@@ -1,4 +1,5 @@
-//! What all copies have in common: what they count, how much is in flight at once, and how interrupted ones continue.
+//! What all copies have in common: what they count, how much is in flight at once, and how interrupted ones
+//! continue.
 
 pub(crate) mod destination;
 pub(crate) mod hard_links;
@@ -16,7 +17,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::run::Run;
 use crate::{Copied, Error, Event, Failed, NotKept, Progress, Result};
 
-/// Files of at least this size continue where an interrupted run stopped. Shorter ones are copied again in a moment.
+/// Files of at least this size continue where an interrupted run stopped. Shorter ones are copied again in a
+/// moment.
 pub const RESUMED_BYTES_MIN: u64 = 64 << 20;
 
 /// Memory for files in flight, all together.
@@ -96,7 +98,8 @@ impl Budget {
         Budget(Arc::new(Semaphore::new(BUDGET_MIB as usize)))
     }
 
-    /// Room for a file of `bytes`, waiting for it in order. It is never `None`, because the semaphore is never closed.
+    /// Room for a file of `bytes`, waiting for it in order. It is never `None`, because the semaphore is
+    /// never closed.
     pub(crate) async fn room(&self, bytes: u64) -> Option<OwnedSemaphorePermit> {
         self.0.clone().acquire_many_owned(weight(bytes)).await.ok()
     }
@@ -107,8 +110,8 @@ fn weight(bytes: u64) -> u32 {
     mib.saturating_mul(2).clamp(FILE_MIB_MIN, FILE_MIB_MAX)
 }
 
-/// Whether the same transfer may succeed later, so that what it has copied is worth keeping. Disks that are down come back, and full
-/// ones get room.
+/// Whether the same transfer may succeed later, so that what it has copied is worth keeping. Disks that are
+/// down come back, and full ones get room.
 pub(crate) fn can_continue(error: &ClientError) -> bool {
     match error {
         ClientError::Unreachable { .. } | ClientError::WriteFailed { .. } | ClientError::DataLost { .. } => {
@@ -122,7 +125,8 @@ pub(crate) fn can_continue(error: &ClientError) -> bool {
     }
 }
 
-/// A large file that is being copied. If it is dropped before [`Underway::end`], it reports [`Event::Interrupted`].
+/// A large file that is being copied. If it is dropped before [`Underway::end`], it reports
+/// [`Event::Interrupted`].
 pub(crate) struct Underway<'a> {
     transfer: &'a Transfer,
     path: String,

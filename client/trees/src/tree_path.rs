@@ -1,7 +1,7 @@
 //! Paths in trees that are being walked.
 //!
-//! A tree may be much deeper than paths are long, and many of its names wait at once. So a path here is a name and a
-//! shared path above it, and all of them take as much memory as their names.
+//! A tree may be much deeper than paths are long, and many of its names wait at once. So a path here is a
+//! name and a shared path above it, and all of them take as much memory as their names.
 
 use std::fmt;
 use std::sync::Arc;

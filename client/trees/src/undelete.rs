@@ -24,9 +24,11 @@ options! {
     pub struct UndeleteOptions {
         /// Restores what had the path at this instant, instead of what was deleted last.
         at: Time,
-        /// Restores it under exactly this path. Under the policy `versioning`, a file without hard links is copied there.
+        /// Restores it under exactly this path. Under the policy `versioning`, a file without hard links is
+        /// copied there.
         to: Option<ClusterPath>,
-        /// Restores the directory with this inode to the path, wherever it was deleted. Excludes [`at`](Self::at) and [`to`](Self::to).
+        /// Restores the directory with this inode to the path, wherever it was deleted. Excludes
+        /// [`at`](Self::at) and [`to`](Self::to).
         inode: Option<InodeId>,
         /// Restores the contents of a directory, too. With [`at`](Self::at), the directory may still exist.
         recursive: bool,
@@ -85,10 +87,12 @@ impl UndeletedContents {
 }
 
 impl Trees {
-    /// Undoes the latest deletion of a name. The past does not change: it still shows when the name was missing.
+    /// Undoes the latest deletion of a name. The past does not change: it still shows when the name was
+    /// missing.
     ///
-    /// Reports [`Event::Undeleted`](crate::Event::Undeleted) for each entry, and [`Event::StaysElsewhere`](crate::Event::StaysElsewhere)
-    /// for those that were moved away instead of deleted. A recursive call that was interrupted continues when it is repeated.
+    /// Reports [`Event::Undeleted`](crate::Event::Undeleted) for each entry, and
+    /// [`Event::StaysElsewhere`](crate::Event::StaysElsewhere) for those that were moved away instead of
+    /// deleted. A recursive call that was interrupted continues when it is repeated.
     pub fn undelete<'a>(
         &'a self,
         path: &'a ClusterPath,
@@ -146,8 +150,8 @@ async fn undelete(
     result
 }
 
-/// For a recursive call: the directory that has the name now, if there is one. Without an instant, only one that was undeleted,
-/// perhaps not completely.
+/// For a recursive call: the directory that has the name now, if there is one. Without an instant, only one
+/// that was undeleted, perhaps not completely.
 async fn living_directory(
     client: &Client,
     path: &ClusterPath,
@@ -176,7 +180,8 @@ async fn living_directory(
     }
 }
 
-/// Gives a removed directory the path. For a recursive call it may have the path already, and lack only its contents.
+/// Gives a removed directory the path. For a recursive call it may have the path already, and lack only its
+/// contents.
 async fn undelete_inode(
     tree: &UndeleteTree,
     inode: InodeId,

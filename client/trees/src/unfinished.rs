@@ -27,7 +27,8 @@ pub struct UnfinishedFile {
 }
 
 impl Trees {
-    /// The unfinished files of all users, the largest first. Shards that do not answer within three seconds are left out.
+    /// The unfinished files of all users, the largest first. Shards that do not answer within three seconds
+    /// are left out.
     pub fn unfinished_files(&self) -> BoxFuture<'_, Vec<UnfinishedFile>> {
         Box::pin(async move {
             let asked = (0..=u8::MAX).map(|shard| self.client.eden_files(shard));
@@ -46,7 +47,8 @@ impl Trees {
         })
     }
 
-    /// Removes what an interrupted copy has sent to `path`, which frees its space within minutes. A file at `path` stays.
+    /// Removes what an interrupted copy has sent to `path`, which frees its space within minutes. A file at
+    /// `path` stays.
     ///
     /// Returns false if this user has begun no such copy on this host. Fails while the copy is running.
     pub fn remove_unfinished<'a>(&'a self, path: &'a ClusterPath) -> BoxFuture<'a, Result<bool>> {

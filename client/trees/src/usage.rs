@@ -17,13 +17,14 @@ use crate::{About, ClusterPath, DirectoryPaths, Error, Result, TreePath, Trees};
 pub struct DirectoryUsage {
     pub inode: InodeId,
     pub usage: Usage,
-    /// When the directory's policy lets go of all of that past. Snapshots and the policies of directories below may keep some of it
-    /// longer. `None` if there is no past, or if the policy keeps it for ever.
+    /// When the directory's policy lets go of all of that past. Snapshots and the policies of directories
+    /// below may keep some of it longer. `None` if there is no past, or if the policy keeps it for ever.
     pub freed_by: Option<Time>,
 }
 
 impl Trees {
-    /// The totals of the directory at `path`, at once however large it is. While a shard is slow, they are the [stored ones](Usage::is_stored).
+    /// The totals of the directory at `path`, at once however large it is. While a shard is slow, they are
+    /// the [stored ones](Usage::is_stored).
     pub fn usage<'a>(&'a self, path: &'a ClusterPath) -> BoxFuture<'a, Result<DirectoryUsage>> {
         Box::pin(async move {
             let client = &self.client;
@@ -75,8 +76,8 @@ impl Trees {
         }
     }
 
-    /// The directories at and below `path` that have a quota, depth first. This enters only trees that have one. A user who has only grants
-    /// gets those in the granted directories and above them.
+    /// The directories at and below `path` that have a quota, depth first. This enters only trees that have
+    /// one. A user who has only grants gets those in the granted directories and above them.
     pub fn quotas<'a>(&'a self, path: &'a ClusterPath) -> BoxFuture<'a, Result<Vec<(TreePath, Usage)>>> {
         Box::pin(async move {
             if self.client.is_limited() {

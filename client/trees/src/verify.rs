@@ -26,7 +26,8 @@ options! {
         recursive: bool,
         /// Does not report missing and damaged blocks to the registry, which would have them repaired.
         no_repair: bool,
-        /// Also verifies deleted files and earlier versions. The last name of a path may then be a deleted one.
+        /// Also verifies deleted files and earlier versions. The last name of a path may then be a deleted
+        /// one.
         history: bool,
     }
 }
@@ -67,8 +68,8 @@ impl Verification {
 }
 
 impl Trees {
-    /// Reads all blocks of files, and checks their CRCs and their parity. Reports [`Event::Verified`] for each file,
-    /// and [`Event::VerifiedVersion`] for each one in history.
+    /// Reads all blocks of files, and checks their CRCs and their parity. Reports [`Event::Verified`] for
+    /// each file, and [`Event::VerifiedVersion`] for each one in history.
     ///
     /// Damage is not an error: see [`Verification::faults`]. Links at the end of `paths` are followed.
     pub fn verify<'a>(

@@ -1,7 +1,9 @@
-//! Visits whole directories, in parallel or in order. Each one is entered before its contents and left after them.
+//! Visits whole directories, in parallel or in order. Each one is entered before its contents and left after
+//! them.
 //!
-//! The newest ones are visited first, so the number of waiting directories is at most about the depth of the tree times
-//! its width. A directory in which something was refused is left as *broken*, and so are those above it.
+//! The newest ones are visited first, so the number of waiting directories is at most about the depth of the
+//! tree times its width. A directory in which something was refused is left as *broken*, and so are those
+//! above it.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -17,8 +19,8 @@ use crate::{Error, Result};
 /// Directories worked on at the same time.
 const DIRECTORIES_AT_ONCE: usize = 16;
 
-/// Opens a file that was listed in `directory`. It may have been replaced and purged by now: then this opens the file that
-/// has its name. `None`: no file has it. A link is not followed.
+/// Opens a file that was listed in `directory`. It may have been replaced and purged by now: then this opens
+/// the file that has its name. `None`: no file has it. A link is not followed.
 pub(crate) async fn open_listed(
     view: &View,
     directory: InodeId,
@@ -48,10 +50,12 @@ pub(crate) fn with_attributes() -> ListOptions {
 pub(crate) trait Visitor: Send + Sync + 'static {
     type Node: Send + Sync + 'static;
 
-    /// Visits one directory at a time, in the task of the caller: depth first, in the order of [`Entered::children`].
+    /// Visits one directory at a time, in the task of the caller: depth first, in the order of
+    /// [`Entered::children`].
     const IN_ORDER: bool = false;
 
-    /// Works on the directory and the files in it. If this fails, the directory is not left, and its children are not visited.
+    /// Works on the directory and the files in it. If this fails, the directory is not left, and its children
+    /// are not visited.
     fn enter(
         &self,
         node: &mut Self::Node,
@@ -79,7 +83,8 @@ impl<N> Entered<N> {
     }
 }
 
-/// A directory with its visitor. [`visit_all`] knows nothing else of them, so it is compiled once and not for each [`Visitor`].
+/// A directory with its visitor. [`visit_all`] knows nothing else of them, so it is compiled once and not for
+/// each [`Visitor`].
 trait Visit: Send {
     fn enter(&mut self) -> BoxFuture<'_, Result<Entered<Box<dyn Visit>>>>;
     fn leave(&self, broken: bool) -> BoxFuture<'_, Result>;

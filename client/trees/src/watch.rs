@@ -1,8 +1,8 @@
 //! Reports the changes of a tree in batches: `diff` in a loop. Servers keep nothing for a watcher.
 //!
-//! A batch has net changes, so a longer one cannot stand in for it: a file that was added in the first would be missing from the second
-//! if it is removed by then. So the end of a batch is saved before the batch is handed out, and the same batch comes again until it
-//! is committed.
+//! A batch has net changes, so a longer one cannot stand in for it: a file that was added in the first would
+//! be missing from the second if it is removed by then. So the end of a batch is saved before the batch is
+//! handed out, and the same batch comes again until it is committed.
 
 mod cursor;
 
@@ -28,7 +28,8 @@ options! {
         from: Time,
         /// The time between looks. Default: [`WatchOptions::EVERY`].
         every: Option<Duration>,
-        /// A local file that keeps the cursor, so that a later watch continues there. One watch at a time can use it.
+        /// A local file that keeps the cursor, so that a later watch continues there. One watch at a time can
+        /// use it.
         cursor_file: Option<PathBuf>,
     }
 }
@@ -58,8 +59,8 @@ pub struct Watch {
 }
 
 impl Trees {
-    /// Begins to watch a path. If what has the path is moved or removed, a batch reports all of it as removed, and the watch stays with
-    /// the path.
+    /// Begins to watch a path. If what has the path is moved or removed, a batch reports all of it as
+    /// removed, and the watch stays with the path.
     ///
     /// ```no_run
     /// # async fn example(client: eggs_client::Client) -> eggs_trees::Result {
@@ -77,8 +78,8 @@ impl Trees {
     /// ```
     ///
     /// # Errors
-    /// If the cursor file is in use, or is that of another path or cluster. Without a saved cursor, the path must exist now or at
-    /// [`WatchOptions::from`].
+    /// If the cursor file is in use, or is that of another path or cluster. Without a saved cursor, the path
+    /// must exist now or at [`WatchOptions::from`].
     pub fn watch<'a>(
         &'a self,
         path: &'a ClusterPath,
@@ -121,10 +122,11 @@ impl Watch {
         self.cursor.at
     }
 
-    /// Waits for changes, and reports each as [`Event::Differs`]. The same batch comes again until it is [committed](Watch::commit).
+    /// Waits for changes, and reports each as [`Event::Differs`]. The same batch comes again until it is
+    /// [committed](Watch::commit).
     ///
-    /// While the cluster does not answer, this reports [`Event::Retrying`] and goes on. The differences that were reported since the
-    /// last batch are void then.
+    /// While the cluster does not answer, this reports [`Event::Retrying`] and goes on. The differences that
+    /// were reported since the last batch are void then.
     ///
     /// # Errors
     /// With [`Hint::WatchAfresh`]: some of the history since the cursor was purged or collected.

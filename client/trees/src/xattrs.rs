@@ -21,7 +21,8 @@ pub(crate) type Xattrs = Vec<(Bytes, Bytes)>;
 /// The most bytes that the names of one file have together in Linux.
 const NAMES_BYTES_MAX: usize = 64 << 10;
 
-/// Which attributes an existing copy loses if its original lacks them. It keeps the others, such as ratings that people gave it.
+/// Which attributes an existing copy loses if its original lacks them. It keeps the others, such as ratings
+/// that people gave it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Mirrored {
     /// The original is on a disk that may not store the rest.
@@ -47,7 +48,8 @@ fn is_of_user(name: &[u8]) -> bool {
     name.starts_with(properties::USER.as_bytes()) || xattr_alias::alias_of(name).is_some()
 }
 
-/// Whether the attribute neither enters nor leaves the cluster: the label that SELinux gives every file, and the cluster's own notes.
+/// Whether the attribute neither enters nor leaves the cluster: the label that SELinux gives every file, and
+/// the cluster's own notes.
 pub(crate) fn is_of_location(name: &[u8]) -> bool {
     matches!(Property::of_xattr(name), Property::Label | Property::Internal)
 }
@@ -125,8 +127,8 @@ fn local_names(list: impl Fn(&mut [u8]) -> Result<usize, Errno>) -> Vec<Bytes> {
     names
 }
 
-/// The attributes that copies of a local file keep; links are not followed. The second value is false if the file has
-/// others, too.
+/// The attributes that copies of a local file keep; links are not followed. The second value is false if the
+/// file has others, too.
 pub(crate) fn of_local(path: &Path) -> (Xattrs, bool) {
     let names = local_names(|names| llistxattr(path, names));
     let mut kept = Xattrs::new();
@@ -156,8 +158,8 @@ pub(crate) fn more(xattrs: &Xattrs) -> MoreAttributes {
     MoreAttributes { xattrs: xattrs.clone(), ..MoreAttributes::default() }
 }
 
-/// Sets them on a local file or directory, which keeps others as [`Mirrored::Objects`] says. Returns those that cannot be set here.
-/// `mtime` is that of a file.
+/// Sets them on a local file or directory, which keeps others as [`Mirrored::Objects`] says. Returns those
+/// that cannot be set here. `mtime` is that of a file.
 pub(crate) fn give(file: &File, xattrs: &Xattrs, mtime: Option<Time>) -> Xattrs {
     let mut refused = Xattrs::new();
     for shown in local_names(|names| flistxattr(file, names)) {

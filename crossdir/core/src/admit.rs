@@ -15,8 +15,8 @@ pub struct Admitted {
     pub placing: pb::Placing,
 }
 
-/// Checks a request of `caller`. `cluster` is that of the host, once it has joined one. `observe` takes in the caller's time, and returns
-/// false if that is too far ahead to be believed.
+/// Checks a request of `caller`. `cluster` is that of the host, once it has joined one. `observe` takes in
+/// the caller's time, and returns false if that is too far ahead to be believed.
 ///
 /// # Errors
 /// The answer to a request that is refused.

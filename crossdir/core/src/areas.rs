@@ -1,7 +1,8 @@
 //! What areas mean for a transaction (ADR 0055).
 //!
-//! In a closed cluster, the lists of its directories are read before it is logged. Its steps carry the list, and a shard refuses them if
-//! the directory was marked meanwhile. So neither the driver nor a replica decides a permission (WI-9).
+//! In a closed cluster, the lists of its directories are read before it is logged. Its steps carry the list,
+//! and a shard refuses them if the directory was marked meanwhile. So neither the driver nor a replica
+//! decides a permission (WI-9).
 
 use eggs_proto::access::Caller;
 use eggs_proto::pb::crossdir_request::Op;
@@ -49,7 +50,8 @@ pub fn check_role(op: &Op, caller: &Caller, areas: &[u64]) -> Result<(), pb::Err
     }
 }
 
-/// The list for the transaction. `lists` has those of its [`directories`], or `None` for one that does not exist.
+/// The list for the transaction. `lists` has those of its [`directories`], or `None` for one that does not
+/// exist.
 ///
 /// # Errors
 /// The answer to a request that is new. One that is repeated gets its first answer.

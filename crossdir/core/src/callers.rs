@@ -1,8 +1,8 @@
 //! The callers that wait for the driver.
 //!
-//! The shell hands over each caller with [`Callers::wait`], and shows each step of the driver to [`Callers::answers`].
-//! When the shell drops its driver, it also [dismisses](Callers::dismiss) the callers. They ask again, and the next
-//! driver finds their transactions (XD-2).
+//! The shell hands over each caller with [`Callers::wait`], and shows each step of the driver to
+//! [`Callers::answers`]. When the shell drops its driver, it also [dismisses](Callers::dismiss) the callers.
+//! They ask again, and the next driver finds their transactions (XD-2).
 //!
 //! A caller is whatever the shell needs to send an answer. Clocks stay in the shell: it ends each wait after
 //! [`WAIT_MAX`].
@@ -19,7 +19,8 @@ use crate::machine::Answer;
 /// How long a caller waits. Then it gets [`Awaited::in_progress`] and must ask again.
 pub const WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// What a caller waits for. Moves come first, so that [`Callers::answers`] finds them without looking at the rest.
+/// What a caller waits for. Moves come first, so that [`Callers::answers`] finds them without looking at the
+/// rest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Awaited {
     /// The result of a move, for a reader that found a name locked by it.
@@ -70,7 +71,8 @@ fn result_of(reply: pb::CrossdirReply) -> Reply {
 pub enum Wait<C> {
     /// It is over: this is the answer.
     Over(C, Reply),
-    /// The driver does not know the transaction, or not any more. [`answer`](crate::answer) finds what was recorded.
+    /// The driver does not know the transaction, or not any more. [`answer`](crate::answer) finds what was
+    /// recorded.
     Unknown(C),
     /// A later step of the driver answers the caller.
     Begun,

@@ -1,11 +1,13 @@
-//! Runs transactions: takes their locks, sends their steps to the shards, repeats steps that got no outcome, answers
-//! the callers, and has finished transactions recorded and forgotten in batches.
+//! Runs transactions: takes their locks, sends their steps to the shards, repeats steps that got no outcome,
+//! answers the callers, and has finished transactions recorded and forgotten in batches.
 //!
-//! The driver keeps its state in memory only, and it is deterministic: `step(input, now) -> outputs`. Its shell
-//! 1. logs [`Driver::take_over`] when its host becomes leader of the coordinator's group, then creates the driver with
-//!    [`Driver::taken_over`], and drops it when the host is no longer leader;
-//! 2. passes it the machine's effects in the order they were applied (effects older than the view the driver was made
-//!    from do no harm), the shards' answers by tag, and [`Input::Tick`] at [`Driver::next_deadline`];
+//! The driver keeps its state in memory only, and it is deterministic: `step(input, now) -> outputs`. Its
+//! shell
+//! 1. logs [`Driver::take_over`] when its host becomes leader of the coordinator's group, then creates the
+//!    driver with [`Driver::taken_over`], and drops it when the host is no longer leader;
+//! 2. passes it the machine's effects in the order they were applied (effects older than the view the driver
+//!    was made from do no harm), the shards' answers by tag, and [`Input::Tick`] at
+//!    [`Driver::next_deadline`];
 //! 3. performs its outputs. Any output may be lost: the driver repeats it after a timeout.
 
 mod clearing;
@@ -23,15 +25,15 @@ use crate::machine::{self, Effect, Pending};
 use crate::moves::Moves;
 use crate::transaction::{Moved, Next, Outcome, Request, Steps, steps_of, waits};
 
-/// Most transactions that may wait for one lock. Others are refused as busy, so that one stuck directory does not fill
-/// the coordinator.
+/// Most transactions that may wait for one lock. Others are refused as busy, so that one stuck directory does
+/// not fill the coordinator.
 pub const QUEUE_MAX: usize = 1024;
 /// Most moves of directories that may wait for other moves. The end of each move checks all of them.
 pub const WAITING_MOVES_MAX: usize = 128;
 /// Most unfinished transactions in all.
 pub const RUNNING_MAX: usize = 16_384;
-/// Most finished transactions that the shards still remember: enough for a minute of a fast stream while one stuck
-/// transaction keeps the floor from rising.
+/// Most finished transactions that the shards still remember: enough for a minute of a fast stream while one
+/// stuck transaction keeps the floor from rising.
 pub const ENDED_MAX: usize = 262_144;
 /// Finished transactions in one log entry.
 pub const RECORD_BATCH: usize = 128;
@@ -247,14 +249,15 @@ fn backoff(attempts: u32) -> Duration {
 }
 
 impl Driver {
-    /// The command to log, without a session, before a driver is made. Once it is applied, the log ignores the
-    /// decisions of all earlier drivers (XD-8). Its reply contains the number of the new driver.
+    /// The command to log, without a session, before a driver is made. Once it is applied, the log ignores
+    /// the decisions of all earlier drivers (XD-8). Its reply contains the number of the new driver.
     pub fn take_over() -> pb::CrossdirCommand {
         pb::CrossdirCommand { command: Some(pb::crossdir_command::Command::TakeOver(pb::TakeOver {})) }
     }
 
-    /// Makes the driver with this number, which the host has got for its [`take_over`](Driver::take_over), and returns its
-    /// first requests. Returns `None` if there was a later driver: then the host must take over again.
+    /// Makes the driver with this number, which the host has got for its [`take_over`](Driver::take_over),
+    /// and returns its first requests. Returns `None` if there was a later driver: then the host must take
+    /// over again.
     ///
     /// # Errors
     /// As [`Driver::recover`].
@@ -272,8 +275,8 @@ impl Driver {
 
     /// Makes a driver for the transactions that `view` has not retired, and returns its first requests.
     ///
-    /// `now` must be later than the `now` of every earlier driver of this host: tags are counted from there, so that a
-    /// late answer to an earlier driver is not taken for an answer to this one.
+    /// `now` must be later than the `now` of every earlier driver of this host: tags are counted from there,
+    /// so that a late answer to an earlier driver is not taken for an answer to this one.
     ///
     /// # Errors
     /// If the table fails or a row cannot be decoded.
@@ -377,8 +380,8 @@ impl Driver {
         self.running.contains_key(&transaction)
     }
 
-    /// What became of a move, for a reader that found a name locked by it. The result is true for any time at which the
-    /// caller knows that no newer driver existed.
+    /// What became of a move, for a reader that found a name locked by it. The result is true for any time at
+    /// which the caller knows that no newer driver existed.
     pub fn resolve(&self, transaction: TransactionId) -> MoveState {
         let Some(running) = self.running.get(&transaction) else { return MoveState::Over };
         let over = matches!(running.phase, Phase::Over { .. });
@@ -402,8 +405,8 @@ impl Driver {
         self.running.is_empty() && self.ended.is_empty()
     }
 
-    /// Lists at most `limit` transactions, oldest first: first the unfinished ones, then those that the shards must
-    /// still forget.
+    /// Lists at most `limit` transactions, oldest first: first the unfinished ones, then those that the
+    /// shards must still forget.
     pub fn list(&self, limit: usize) -> Vec<pb::TransactionInfo> {
         let running = self.running.iter().map(|(&transaction, running)| pb::TransactionInfo {
             transaction: transaction.0,

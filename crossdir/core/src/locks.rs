@@ -1,9 +1,10 @@
 //! Decides which transactions may run: locks on edges and directories, strictly first come, first served.
 //!
-//! A transaction asks for all its locks at once, when it is begun, and joins the queue of each. It runs when all of
-//! them are granted. A queue grants only from its front: an exclusive lock when nothing is held, shared locks together.
-//! All queues see the transactions in the same order, so a transaction waits only for earlier ones. So there is no
-//! deadlock, and the earliest unfinished transaction always runs (no starvation). XD-6, XD-7.
+//! A transaction asks for all its locks at once, when it is begun, and joins the queue of each. It runs when
+//! all of them are granted. A queue grants only from its front: an exclusive lock when nothing is held,
+//! shared locks together. All queues see the transactions in the same order, so a transaction waits only for
+//! earlier ones. So there is no deadlock, and the earliest unfinished transaction always runs (no
+//! starvation). XD-6, XD-7.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -91,8 +92,8 @@ pub struct Locks {
 }
 
 impl Locks {
-    /// Joins the queues, and returns whether all locks were granted at once. A transaction that is already in the
-    /// queues keeps its place.
+    /// Joins the queues, and returns whether all locks were granted at once. A transaction that is already in
+    /// the queues keeps its place.
     pub fn acquire(&mut self, transaction: TransactionId, locks: LockSet) -> bool {
         if let Some(holder) = self.holders.get(&transaction) {
             return holder.missing == 0;

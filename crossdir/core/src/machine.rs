@@ -1,7 +1,7 @@
 //! The replicated memory of transactions: what was asked for, by which session, and the answer.
 //!
-//! The machine knows nothing of locks and steps. A [`Driver`](crate::Driver) runs the transactions, and can be made
-//! again from these rows at any time.
+//! The machine knows nothing of locks and steps. A [`Driver`](crate::Driver) runs the transactions, and can
+//! be made again from these rows at any time.
 
 use std::collections::BTreeMap;
 
@@ -12,8 +12,8 @@ use eggs_proto::{CrossdirError, Message, ServiceError, SessionId, Time, Transact
 
 use crate::schema;
 
-/// The coordinator's replicated state machine. It replies to `BeginTransaction` and `TakeOver` with an encoded
-/// [`pb::TransactionAccepted`], and to other commands with nothing.
+/// The coordinator's replicated state machine. It replies to `BeginTransaction` and `TakeOver` with an
+/// encoded [`pb::TransactionAccepted`], and to other commands with nothing.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct CrossdirMachine;
 
@@ -126,8 +126,8 @@ fn take_over(tx: &mut Tx<'_>) -> Result<Outcome<Effect>, TableError> {
     Ok(Outcome { reply: reply.encode_to_vec().into(), effects: vec![Effect::TakenOver(meta.driver)] })
 }
 
-/// Leaves a gap in the numbers. Used when the coordinator continues with the only copy that is left: the shards may
-/// know transactions and drivers that this copy does not. A restore leaves one, too (BK-4).
+/// Leaves a gap in the numbers. Used when the coordinator continues with the only copy that is left: the
+/// shards may know transactions and drivers that this copy does not. A restore leaves one, too (BK-4).
 fn skip_numbers(tx: &mut Tx<'_>, skip: pb::SkipNumbers) -> Result<Outcome<Effect>, TableError> {
     let mut meta = schema::meta(tx)?;
     meta.next_transaction = meta.next_transaction.saturating_add(skip.count());
@@ -157,7 +157,8 @@ fn nothing() -> Outcome<Effect> {
     Outcome { reply: Bytes::new(), effects: Vec::new() }
 }
 
-/// Records answers. A recorded answer is never replaced (XD-2): a later, different one would be a bug in the driver.
+/// Records answers. A recorded answer is never replaced (XD-2): a later, different one would be a bug in the
+/// driver.
 fn finish_transactions(
     tx: &mut Tx<'_>,
     finish: pb::FinishTransactions,
@@ -178,7 +179,8 @@ fn finish_transactions(
     Ok(Outcome { reply: Bytes::new(), effects: vec![Effect::Finished(finished)] })
 }
 
-/// Deletes finished transactions. An unfinished one stays (XD-4). One that is already deleted counts as retired.
+/// Deletes finished transactions. An unfinished one stays (XD-4). One that is already deleted counts as
+/// retired.
 fn retire_transactions(
     tx: &mut Tx<'_>,
     retire: pb::RetireTransactions,
@@ -214,8 +216,8 @@ fn keep_for_session(
     }
 }
 
-/// Deletes a few sessions that were unused for [`SESSION_TTL`]. Each call continues where the last one stopped. A
-/// session whose transaction is not retired stays.
+/// Deletes a few sessions that were unused for [`SESSION_TTL`]. Each call continues where the last one
+/// stopped. A session whose transaction is not retired stays.
 fn sweep(tx: &mut Tx<'_>, now: Time) -> Result<(), TableError> {
     let from = match tx.get(schema::SWEEP)? {
         Some(last) => eggs_machine::table::after(&last),

@@ -1,30 +1,30 @@
 //! Decides which moves of directories may run at the same time (XD-8).
 //!
-//! A move gives its target directory another owner, and must not make a loop: the target must not be among the
-//! ancestors of its new parent. The move reads these ancestors one by one, while other moves run. Then it is *clear* to
-//! continue if
+//! A move gives its target directory another owner, and must not make a loop: the target must not be among
+//! the ancestors of its new parent. The move reads these ancestors one by one, while other moves run. Then it
+//! is *clear* to continue if
 //! - none of the ancestors is the target of another move that is clear and unfinished,
 //! - none of them was the target of a clear move that ended since the reading began,
-//! - no other clear and unfinished move has the same target. (Once a move has linked the new name, other operations can
-//!   change that name. A second move could find the directory there, and must not set its owner before the first has
-//!   done so.)
+//! - no other clear and unfinished move has the same target. (Once a move has linked the new name, other
+//!   operations can change that name. A second move could find the directory there, and must not set its
+//!   owner before the first has done so.)
 //!
-//! An exchange of two directories is one move with two targets and two new parents. Neither target may be among the
-//! ancestors of either parent.
+//! An exchange of two directories is one move with two targets and two new parents. Neither target may be
+//! among the ancestors of either parent.
 //!
-//! Why this is enough: suppose there were a loop. Take, of the moves that made a part of it, the move M that was
-//! cleared last. The ancestors that M had read led to the root, and none of its targets was among them. So, on the way
-//! from its new parent round to its target, one of these ancestors must have got another owner later, by another move N
-//! of the loop. N was not cleared after M, so it was clear and unfinished when M was cleared, and its target was one of
-//! M's ancestors. But then M was not clear. (Each target has one clear move at a time, so owners are set in the order
-//! in which the moves are cleared.)
+//! Why this is enough: suppose there were a loop. Take, of the moves that made a part of it, the move M that
+//! was cleared last. The ancestors that M had read led to the root, and none of its targets was among them.
+//! So, on the way from its new parent round to its target, one of these ancestors must have got another owner
+//! later, by another move N of the loop. N was not cleared after M, so it was clear and unfinished when M was
+//! cleared, and its target was one of M's ancestors. But then M was not clear. (Each target has one clear
+//! move at a time, so owners are set in the order in which the moves are cleared.)
 //!
-//! Removals do not count as changes. A directory is removed only when it is empty, and the new parent does not come back
-//! before the move is over (XD-13). So if the new parent is there when the move links its name, all that was read above
-//! it was there too.
+//! Removals do not count as changes. A directory is removed only when it is empty, and the new parent does
+//! not come back before the move is over (XD-13). So if the new parent is there when the move links its name,
+//! all that was read above it was there too.
 //!
-//! A waiting move keeps its place: a later move that would change one of its ancestors waits behind it. Moves wait only
-//! for clear moves and for earlier ones, so every wait ends.
+//! A waiting move keeps its place: a later move that would change one of its ancestors waits behind it. Moves
+//! wait only for clear moves and for earlier ones, so every wait ends.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,8 +35,8 @@ use eggs_proto::{InodeId, TransactionId};
 pub(crate) struct Claim {
     /// The directories that are moved: one, or two for an exchange.
     pub(crate) targets: Vec<InodeId>,
-    /// The new parent, its owner, and so on, up to the root or to where the reading ended. For an exchange, those of
-    /// both new parents.
+    /// The new parent, its owner, and so on, up to the root or to where the reading ended. For an exchange,
+    /// those of both new parents.
     pub(crate) ancestors: Vec<InodeId>,
 }
 
@@ -71,7 +71,8 @@ impl Moves {
         self.clear.insert(transaction, targets);
     }
 
-    /// Asks whether a move that has read its ancestors may continue. From [`Leave::Clear`] on, other moves wait for it.
+    /// Asks whether a move that has read its ancestors may continue. From [`Leave::Clear`] on, other moves
+    /// wait for it.
     pub(crate) fn go_on(&mut self, transaction: TransactionId, claim: Claim) -> Leave {
         let behind = self.waits_behind(transaction, &claim.targets);
         let targets = claim.targets.clone();
@@ -113,8 +114,8 @@ impl Moves {
         self.waiting.range(..transaction).any(|(_, earlier)| relies(earlier))
     }
 
-    /// Notes that a move is over, so that no other move waits for it. Returns the moves that must read again now,
-    /// oldest first. They already count as reading.
+    /// Notes that a move is over, so that no other move waits for it. Returns the moves that must read again
+    /// now, oldest first. They already count as reading.
     pub(crate) fn over(&mut self, transaction: TransactionId) -> Vec<TransactionId> {
         self.reading.remove(&transaction);
         let waited = self.waiting.remove(&transaction).is_some();

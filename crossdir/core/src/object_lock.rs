@@ -1,10 +1,12 @@
-//! No directory takes locked versions from their keys (ADR 0081). The registry decides that, before the transaction is logged.
+//! No directory takes locked versions from their keys (ADR 0081). The registry decides that, before the
+//! transaction is logged.
 
 use bytes::Bytes;
 use eggs_proto::pb::crossdir_request::Op;
 use eggs_proto::{InodeId, pb};
 
-/// The questions for the directories that a request would remove or replace. Only those with the policy `object-lock` of their own need them.
+/// The questions for the directories that a request would remove or replace. Only those with the policy
+/// `object-lock` of their own need them.
 pub fn removals(op: &Op) -> Vec<pb::AllowMove> {
     let targets = match op {
         Op::Rmdir(op) => vec![op.target],

@@ -1,4 +1,5 @@
-//! Turns a request into a command: checks it, and chooses the shard of a new directory, before anything is logged.
+//! Turns a request into a command: checks it, and chooses the shard of a new directory, before anything is
+//! logged.
 //!
 //! The choice is in the command, so a transaction that is run again makes its directory on the same shard.
 
@@ -16,8 +17,8 @@ use pb::crossdir_request::Op;
 
 use crate::machine::{self, Answer};
 
-/// The shard on which a request makes its directories, if it makes any and one can take them. They count in the balance from then on.
-/// `turn` is another from call to call.
+/// The shard on which a request makes its directories, if it makes any and one can take them. They count in
+/// the balance from then on. `turn` is another from call to call.
 pub fn place(op: &Op, placing: pb::Placing, balance: &mut Balance, turn: u64) -> Option<ShardId> {
     let (parent, directories) = match op {
         Op::Mkdir(op) => (op.parent, 1),
@@ -31,11 +32,12 @@ pub fn place(op: &Op, placing: pb::Placing, balance: &mut Balance, turn: u64) ->
 
 /// Returns the command that begins the requested transaction.
 ///
-/// `level` is the protocol level that the cluster has switched to. `shard` is where new directories go: [`place`].
+/// `level` is the protocol level that the cluster has switched to. `shard` is where new directories go:
+/// [`place`].
 ///
 /// # Errors
-/// The error for the caller, in which case nothing may be logged. A request that was accepted before is not an error:
-/// it also gives a command, and the machine replies with the transaction that the request became.
+/// The error for the caller, in which case nothing may be logged. A request that was accepted before is not
+/// an error: it also gives a command, and the machine replies with the transaction that the request became.
 pub fn prepare<T: Table + ?Sized>(
     view: &T,
     op: &Op,
@@ -121,8 +123,8 @@ fn check_level(op: &Intent, level: u32) -> Result<(), pb::Error> {
     }
 }
 
-/// The request with each extended attribute only once. The driver keeps unfinished requests in memory, so attributes
-/// are limited here, by the rules of the shards.
+/// The request with each extended attribute only once. The driver keeps unfinished requests in memory, so
+/// attributes are limited here, by the rules of the shards.
 fn checked_mkdir(op: &pb::Mkdir) -> Result<pb::Mkdir, pb::Error> {
     check_directory(op.parent, "parent")?;
     check_name(&op.name)?;

@@ -1,5 +1,5 @@
-//! Purges that the registry checks before they begin: those of users with grants (GC-13), and for locked snapshots those of all logins
-//! (BK-7).
+//! Purges that the registry checks before they begin: those of users with grants (GC-13), and for locked
+//! snapshots those of all logins (BK-7).
 
 use eggs_proto::{CrossdirError, ServiceError, pb};
 
@@ -8,7 +8,8 @@ pub fn entry(op: &pb::PurgeInode) -> pb::DeadEntry {
     pb::DeadEntry { directory: op.directory, name: op.name.clone(), died_at: op.died_at, target: op.target }
 }
 
-/// Takes in the registry's answer. The purge then keeps the instants of all snapshots readable, whichever its sender has named.
+/// Takes in the registry's answer. The purge then keeps the instants of all snapshots readable, whichever its
+/// sender has named.
 ///
 /// # Errors
 /// The answer to a request that is new: its entry is still needed, or does not exist.

@@ -1,6 +1,7 @@
 //! What the coordinator refuses while a disk with metadata is almost full.
 //!
-//! The shards do not refuse the steps of a transaction for lack of room. So a transaction that adds something must not begin.
+//! The shards do not refuse the steps of a transaction for lack of room. So a transaction that adds something
+//! must not begin.
 
 use eggs_machine::{ByRef, Table};
 use eggs_proto::pb::crossdir_request::Op;
@@ -17,7 +18,8 @@ pub struct Room {
 }
 
 impl Room {
-    /// `shard`: where the request's directories go ([`place`](crate::place)). `is_full_here`: the coordinator's own disk is almost full.
+    /// `shard`: where the request's directories go ([`place`](crate::place)). `is_full_here`: the
+    /// coordinator's own disk is almost full.
     pub fn of(op: &Op, shard: Option<ShardId>, hosts: &FullHosts, is_full_here: bool) -> Room {
         let parent = match op {
             Op::Mkdir(op) => op.parent,

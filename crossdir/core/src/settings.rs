@@ -1,5 +1,5 @@
-//! A directory is removed or replaced only by a caller who may end what is set on it (SE-2). That is checked before the transaction is
-//! logged, as its [areas](crate::areas) are.
+//! A directory is removed or replaced only by a caller who may end what is set on it (SE-2). That is checked
+//! before the transaction is logged, as its [areas](crate::areas) are.
 
 use eggs_proto::access::{Caller, Role};
 use eggs_proto::limits::LEVEL_NEEDS;

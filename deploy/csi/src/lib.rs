@@ -1,7 +1,9 @@
-//! The driver for the Container Storage Interface (CSI), through which Kubernetes makes and mounts volumes (ADR 0071).
+//! The driver for the Container Storage Interface (CSI), through which Kubernetes makes and mounts volumes
+//! (ADR 0071).
 //!
-//! One program has three roles. The [`controller`] makes and deletes volumes and snapshots. On each machine, the [`node`] plugin answers
-//! the kubelet, and the [`mounter`] runs the mounts. All that a node learns of a volume is in [`volume`].
+//! One program has three roles. The [`controller`] makes and deletes volumes and snapshots. On each machine,
+//! the [`node`] plugin answers the kubelet, and the [`mounter`] runs the mounts. All that a node learns of a
+//! volume is in [`volume`].
 //!
 //! This library exists for the program and its tests. It promises no API.
 

@@ -1,4 +1,5 @@
-//! Commands that call a running controller, as its sidecars do: for operators, and for clusters without those sidecars.
+//! Commands that call a running controller, as its sidecars do: for operators, and for clusters without those
+//! sidecars.
 
 use std::io::Write as _;
 use std::path::PathBuf;

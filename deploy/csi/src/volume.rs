@@ -1,4 +1,5 @@
-//! What the controller and the nodes agree on: the context of a volume, its stage Secret, and the ways to use it.
+//! What the controller and the nodes agree on: the context of a volume, its stage Secret, and the ways to use
+//! it.
 
 use std::collections::HashMap;
 
@@ -12,9 +13,11 @@ use crate::pb::volume_capability::{AccessMode, AccessType};
 pub const PATH: &str = "path";
 /// In the context: an instant or the name of a snapshot, as `eggsctl mount --at` takes it.
 pub const AT: &str = "at";
-/// In the context: the namespace and name of the stage Secret, with a slash between them. It is for people, and nodes ignore it.
+/// In the context: the namespace and name of the stage Secret, with a slash between them. It is for people,
+/// and nodes ignore it.
 pub const SECRET: &str = "secret";
-/// In the context: the claim has an access mode that writes, although the first one does not. The kubelet passes only that.
+/// In the context: the claim has an access mode that writes, although the first one does not. The kubelet
+/// passes only that.
 pub const WRITABLE: &str = "writable";
 /// In the stage Secret: the text of a login.
 pub const LOGIN: &str = "login";
@@ -31,8 +34,8 @@ pub struct Source {
 }
 
 impl Source {
-    /// Reads a volume's context. A volume that somebody wrote by hand may have its path as its id instead. Kubernetes adds keys of its
-    /// own, so unknown ones are no error.
+    /// Reads a volume's context. A volume that somebody wrote by hand may have its path as its id instead.
+    /// Kubernetes adds keys of its own, so unknown ones are no error.
     pub fn of(volume_id: &str, context: &HashMap<String, String>) -> Result<Source, Status> {
         let path = context.get(PATH).map_or(volume_id, String::as_str);
         if !is_plain_path(path) {

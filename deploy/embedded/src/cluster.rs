@@ -39,9 +39,11 @@ const PORT_TRIES: usize = 100;
 pub struct Config {
     /// The cluster's directory; made when absent.
     pub data: PathBuf,
-    /// The one port of everything, of the first host; the others have the ports after it. Port 0 picks free ones.
+    /// The one port of everything, of the first host; the others have the ports after it. Port 0 picks free
+    /// ones.
     pub listen: SocketAddr,
-    /// Unset: what the cluster has; for a new one 8, or 3 (2) for each of 3 (5) hosts. More than it has: new ones are added.
+    /// Unset: what the cluster has; for a new one 8, or 3 (2) for each of 3 (5) hosts. More than it has: new
+    /// ones are added.
     pub disks: Option<usize>,
     /// Of everything, and hosts for them: 1, 3 or 5. Unset: what the cluster has, 1 for a new one.
     pub replicas: Option<u32>,
@@ -59,21 +61,25 @@ pub struct More {
     pub buckets: Vec<eggs_cloud::Bucket>,
     /// A new cluster is closed, also if other machines can reach it.
     pub closed: bool,
-    /// The name or address at which clients and the hosts themselves reach it, and the first host's port if it is another one there.
+    /// The name or address at which clients and the hosts themselves reach it, and the first host's port if
+    /// it is another one there.
     pub advertise: Option<(String, Option<u16>)>,
     /// The certificate that the dashboards show to browsers.
     pub certificate: eggs_dashboard::DashboardArgs,
     /// The URL of the S3 gateway that runs beside the cluster. The dashboards show it with new access keys.
     pub s3_endpoint: Option<String>,
-    /// Disks anywhere, in place of [`Config::disks`]. They are added to those that the cluster has, and remembered.
+    /// Disks anywhere, in place of [`Config::disks`]. They are added to those that the cluster has, and
+    /// remembered.
     pub disks: Vec<DiskPath>,
     /// Such disks that are dead: a new one is made in the place of each, if that is empty and mounted.
     pub replaced: Vec<BlockServiceId>,
-    /// Bytes of memory for the rows of the shards, which the hosts share. It holds for all clusters that this process starts later, too.
+    /// Bytes of memory for the rows of the shards, which the hosts share. It holds for all clusters that this
+    /// process starts later, too.
     pub metadata_memory: Option<u64>,
     /// The memory for the indexes of all disks.
     pub index: eggs_blockd::args::IndexArgs,
-    /// The start returns while shards are still being checked. Requests wait for their shards, and [`Cluster::ready`] for all.
+    /// The start returns while shards are still being checked. Requests wait for their shards, and
+    /// [`Cluster::ready`] for all.
     pub returns_unchecked: bool,
 }
 
@@ -165,8 +171,9 @@ impl Cluster {
         })
     }
 
-    /// Opens every host. Of a new cluster the first one's registry is opened first: it founds the cluster, and the others are
-    /// told which it is. Those of a complete one are opened side by side: one that is damaged asks the others.
+    /// Opens every host. Of a new cluster the first one's registry is opened first: it founds the cluster,
+    /// and the others are told which it is. Those of a complete one are opened side by side: one that is
+    /// damaged asks the others.
     async fn open(
         common: Hosts,
         listeners: Vec<TcpListener>,
@@ -314,8 +321,8 @@ impl Cluster {
         Secret::load(&self.data().join("secret")).is_ok_and(|secret| !secret.gate().is_closed())
     }
 
-    /// Gives the root directory of a new cluster to the user of this process, who could not write there through a mount otherwise. A root
-    /// whose attributes were ever changed stays as it is.
+    /// Gives the root directory of a new cluster to the user of this process, who could not write there
+    /// through a mount otherwise. A root whose attributes were ever changed stays as it is.
     pub fn own_root(&self) -> BoxFuture<'static, Result<(), ClientError>> {
         let uid = rustix::process::geteuid();
         let gid = rustix::process::getegid();

@@ -1,4 +1,5 @@
-//! With several hosts, each has copies of the files at the top of the data directory, so that the loss of none of them stops the cluster.
+//! With several hosts, each has copies of the files at the top of the data directory, so that the loss of
+//! none of them stops the cluster.
 //!
 //! A file at the top that is whole always wins: that is how people replace the secret.
 

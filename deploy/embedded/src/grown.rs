@@ -1,7 +1,8 @@
 //! `grown.toml`: what a cluster in one process remembers once other hosts have joined it.
 //!
-//! From then on the process is one host of several. It must come back at an address that the others reach, and find them even if its own
-//! registry has no replica any more. `cluster.toml` cannot have this, because released programs refuse unknown keys there.
+//! From then on the process is one host of several. It must come back at an address that the others reach,
+//! and find them even if its own registry has no replica any more. `cluster.toml` cannot have this, because
+//! released programs refuse unknown keys there.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write as _};

@@ -19,8 +19,8 @@ use crate::error::StartError;
 use crate::grown::Grown;
 use crate::readyz::Judge;
 
-/// How long requests in flight have for their answers once all hosts are told to stop: after it nobody is left who
-/// could agree to a write.
+/// How long requests in flight have for their answers once all hosts are told to stop: after it nobody is
+/// left who could agree to a write.
 const GRACE: Duration = Duration::from_millis(300);
 
 /// What one host runs.
@@ -189,8 +189,8 @@ impl RunningHost {
         self.shard.store().handle().unchecked()
     }
 
-    /// Raises the shards that it leads to the level of the cluster, without waiting for the next map. Returns the shards whose replicas
-    /// here are still below that level.
+    /// Raises the shards that it leads to the level of the cluster, without waiting for the next map. Returns
+    /// the shards whose replicas here are still below that level.
     pub async fn raise_levels(&self) -> BTreeSet<ShardId> {
         self.shard.raise_levels().await;
         self.shard.shards_below_level().await

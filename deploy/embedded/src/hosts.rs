@@ -75,8 +75,8 @@ impl Hosts {
         Ok(running)
     }
 
-    /// Whether the cluster is closed without being told to: only programs of this machine can reach it, and the kernel says which of
-    /// them belong to the user who runs it.
+    /// Whether the cluster is closed without being told to: only programs of this machine can reach it, and
+    /// the kernel says which of them belong to the user who runs it.
     fn founds_closed(&self) -> bool {
         let is_local = self.addresses.iter().all(|address| is_loopback(address.ip()));
         let is_closed = is_local && peer_user::is_known();

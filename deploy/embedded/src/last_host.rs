@@ -1,5 +1,5 @@
-//! A host that is left of a cluster whose other hosts are gone for good: what it has of the metadata, and going on with that
-//! alone. Nothing may run in its folder.
+//! A host that is left of a cluster whose other hosts are gone for good: what it has of the metadata, and
+//! going on with that alone. Nothing may run in its folder.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt as _;
@@ -85,7 +85,8 @@ pub struct Fates {
 }
 
 impl LastHost {
-    /// Reads `folder`, which has `shuckle`, `shard` and `crossdir` or some of them. Must be called within a tokio runtime.
+    /// Reads `folder`, which has `shuckle`, `shard` and `crossdir` or some of them. Must be called within a
+    /// tokio runtime.
     ///
     /// # Errors
     /// When it is no such folder, is in use, belongs to another user, or cannot be read.
@@ -143,7 +144,8 @@ impl LastHost {
         self.stores.iter().flat_map(|store| &store.survivors).map(|survivor| survivor.index).sum()
     }
 
-    /// Checks that each of `lost` is another host of the cluster, and does not answer. Call it before [`LastHost::go_on_alone`].
+    /// Checks that each of `lost` is another host of the cluster, and does not answer. Call it before
+    /// [`LastHost::go_on_alone`].
     pub async fn check_lost(&self, lost: &BTreeSet<String>) -> Result<(), LastHostError> {
         let known: Vec<String> = self.votes().into_keys().flatten().collect();
         if let Some(host) = lost.iter().find(|host| !known.is_empty() && !known.contains(host)) {
@@ -191,8 +193,8 @@ impl LastHost {
         fates
     }
 
-    /// Makes the groups that only this host has go on without the lost hosts, durably. When it fails midway, it can be called
-    /// again.
+    /// Makes the groups that only this host has go on without the lost hosts, durably. When it fails midway,
+    /// it can be called again.
     ///
     /// # Errors
     /// When something cannot be written.

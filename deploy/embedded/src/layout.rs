@@ -160,7 +160,8 @@ impl Layout {
         self.named.get(&n).is_some_and(|named| named.state == State::Retired)
     }
 
-    /// A restore without disks plans the default folders. Named disks take their place, as in a new cluster, unless one was made already.
+    /// A restore without disks plans the default folders. Named disks take their place, as in a new cluster,
+    /// unless one was made already.
     pub fn drop_unmade_folders(&mut self) {
         let is_unmade = |n| self.is_free(n) && is_vacant(&self.place(n));
         if self.is_restored && self.named.is_empty() && (0..self.disks).all(is_unmade) {
@@ -175,7 +176,8 @@ impl Layout {
         (0..self.disks).filter(|n| !self.named.contains_key(n) && is_vacant(&self.place(*n))).collect()
     }
 
-    /// Of the places without a disk those whose disk is not missed: it was forgotten, or given up and nothing is on it any more.
+    /// Of the places without a disk those whose disk is not missed: it was forgotten, or given up and nothing
+    /// is on it any more.
     pub fn free(&self, map: &pb::ClusterMapReply) -> BTreeSet<usize> {
         let gone = |info: &&pb::BlockServiceInfo| info.flags & (STALE | LOST) != 0;
         let empty: BTreeSet<u64> = emptying(map)
@@ -209,8 +211,9 @@ impl Layout {
         free
     }
 
-    /// Refuses parts that are missing or not of this cluster while none has been opened: opening changes them.
-    /// Of replicated parts a minority may be missing: empty, they are others' replicas and are filled again.
+    /// Refuses parts that are missing or not of this cluster while none has been opened: opening changes
+    /// them. Of replicated parts a minority may be missing: empty, they are others' replicas and are filled
+    /// again.
     pub fn check(&self, cluster: Option<ClusterId>) -> Result<(), StartError> {
         for part in PARTS {
             let mut missing = Vec::new();

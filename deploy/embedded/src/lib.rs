@@ -1,7 +1,7 @@
 //! A whole cluster in one process: for `eggsctl up`, tests and benches.
 //!
-//! The same services as the separate daemons, with the same state machines, wire protocol (over
-//! loopback) and formats on disk; only the process, and on each host the port, is shared.
+//! The same services as the separate daemons, with the same state machines, wire protocol (over loopback) and
+//! formats on disk; only the process, and on each host the port, is shared.
 //!
 //! With replicas there are as many *hosts*: each has a port of its own (the first one's plus 0, 1, 2, …) and
 //! runs all services, with data of its own. What is between them is what is between machines.
@@ -19,8 +19,8 @@
 //!                                       DIR/host-1/copies/                       of the files at the top
 //! ```
 //!
-//! Disks may also be anywhere else ([`More::disks`]). A start first looks for lost metadata (`loss`), then mends what it can (`mend`), and
-//! then decides which disk is where (`plan`, `named`).
+//! Disks may also be anywhere else ([`More::disks`]). A start first looks for lost metadata (`loss`), then
+//! mends what it can (`mend`), and then decides which disk is where (`plan`, `named`).
 //!
 //! A disk is a failure domain where there is one host; else the host is.
 //!

@@ -35,7 +35,8 @@ pub(crate) fn data_of_disk(disk: &Path, cluster: ClusterId) -> Option<PathBuf> {
     above.chain(noted).find(is_data)
 }
 
-/// Notes in each of these disks where the data directory is. Without that, commands only need `--data` or `--secret-file`.
+/// Notes in each of these disks where the data directory is. Without that, commands only need `--data` or
+/// `--secret-file`.
 pub(crate) fn leave_notes(disks: &[PathBuf], data: &Path) {
     let text = data.as_os_str().as_encoded_bytes().to_vec();
     at_once(disks, move |disk| {
@@ -48,7 +49,8 @@ pub(crate) fn leave_notes(disks: &[PathBuf], data: &Path) {
     });
 }
 
-/// The data directory of this user, so that a cluster is found from any working directory. Without a home it is `eggs-data`.
+/// The data directory of this user, so that a cluster is found from any working directory. Without a home it
+/// is `eggs-data`.
 pub fn default_data() -> PathBuf {
     let set = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     match (set("XDG_DATA_HOME").filter(|path| path.is_absolute()), set("HOME")) {
@@ -58,8 +60,8 @@ pub fn default_data() -> PathBuf {
     }
 }
 
-/// Reads the secret of a cluster, such as `secret` in its data directory, with what the host has noted beside it. A client that has it
-/// may do everything.
+/// Reads the secret of a cluster, such as `secret` in its data directory, with what the host has noted beside
+/// it. A client that has it may do everything.
 pub fn load_secret(path: &Path) -> Result<ClusterSecret, SecretError> {
     let secret = Secret::load(path)?;
     Ok(ClusterSecret::new(secret.to_bytes())

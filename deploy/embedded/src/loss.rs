@@ -17,7 +17,8 @@ use crate::{copies, grown, locate, stores};
 /// The folder in which `eggsctl restore` works until it has finished.
 const RESTORING: &str = "restoring";
 
-/// Refuses a directory whose restore is unfinished, or that lacks the metadata of disks: its own, or the `given` ones.
+/// Refuses a directory whose restore is unfinished, or that lacks the metadata of disks: its own, or the
+/// `given` ones.
 pub(crate) fn check(data: &Path, given: &[PathBuf]) -> Result<(), StartError> {
     if data.join(RESTORING).is_dir() {
         let why = "a restore into this directory has not finished: run the same `eggsctl restore` again, or wait if it still runs";
@@ -45,7 +46,8 @@ pub(crate) fn check(data: &Path, given: &[PathBuf]) -> Result<(), StartError> {
     Err(elsewhere(data, &sites).unwrap_or_else(|| without_metadata(data, &lost, &sites)))
 }
 
-/// Prevents a host without a registry in `data` from founding a cluster that could not use its disks, because they belong to an earlier one.
+/// Prevents a host without a registry in `data` from founding a cluster that could not use its disks, because
+/// they belong to an earlier one.
 pub(crate) fn check_founding(data: &Path, disks: &[PathBuf]) -> Result<(), StartError> {
     if data.join("shuckle/FORMAT").exists() {
         return Ok(());

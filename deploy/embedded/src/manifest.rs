@@ -44,7 +44,8 @@ pub(crate) struct Manifest {
     /// `eggsctl restore` has made the cluster, so disks of an earlier one may be its own.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) restored: bool,
-    /// The restore was read-only, so the named disks belong to another cluster. Programs before 0.5.0 refuse this key.
+    /// The restore was read-only, so the named disks belong to another cluster. Programs before 0.5.0 refuse
+    /// this key.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) read_only: bool,
     /// How many rows follow, so that a file that was cut short is noticed. Only in [`FORMAT_NAMED`].
@@ -141,7 +142,8 @@ impl Manifest {
         }
     }
 
-    /// Whether these bytes are no whole file of any version. Without the end of its last line, a number may lack a digit.
+    /// Whether these bytes are no whole file of any version. Without the end of its last line, a number may
+    /// lack a digit.
     pub(crate) fn is_damaged(bytes: &[u8]) -> bool {
         newer_format(bytes).is_none() && !(bytes.ends_with(b"\n") && Manifest::parse(bytes).is_ok())
     }

@@ -44,7 +44,8 @@ pub(crate) fn mend(data: &Path) -> Result<(), StartError> {
     unlabelled.iter().try_for_each(|store| put_aside(store))
 }
 
-/// Refuses a file that is no remnant of the old secret. People may have tried to replace one that has leaked, so that must not come back.
+/// Refuses a file that is no remnant of the old secret. People may have tried to replace one that has leaked,
+/// so that must not come back.
 fn refuse_new_secret(path: &Path, copy: &[u8]) -> Result<(), StartError> {
     let mut found = Vec::new();
     let is_read =

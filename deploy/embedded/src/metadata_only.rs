@@ -1,6 +1,7 @@
 //! The stores of one host alone, on loopback: the copy in which the drill of a backup runs fsck.
 //!
-//! It has no disks, buckets or janitor, and a secret of its own. So it has no part that asks another host, and no other host would let it in.
+//! It has no disks, buckets or janitor, and a secret of its own. So it has no part that asks another host,
+//! and no other host would let it in.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -21,7 +22,8 @@ pub struct MetadataOnly {
 }
 
 impl MetadataOnly {
-    /// Opens `shuckle`, `shard` and `crossdir` in `folder`, as the host `name`. They must be the only voters of their groups.
+    /// Opens `shuckle`, `shard` and `crossdir` in `folder`, as the host `name`. They must be the only voters
+    /// of their groups.
     ///
     /// # Errors
     /// If the stores cannot be opened, or have no cluster.

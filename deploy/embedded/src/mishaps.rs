@@ -1,4 +1,5 @@
-//! Refuses starts that would harm data: a copy of a cluster with the disks of its original, and metadata that is older than its disks.
+//! Refuses starts that would harm data: a copy of a cluster with the disks of its original, and metadata that
+//! is older than its disks.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -19,11 +20,12 @@ use crate::named::Given;
 use crate::survey::{Found, Site, at_once, resolve};
 use crate::{copies, grown, locate};
 
-/// A longer log is read an extra time only if its store has clearly stopped before the backup. The janitor finds the other cases.
+/// A longer log is read an extra time only if its store has clearly stopped before the backup. The janitor
+/// finds the other cases.
 const QUICK_LOG_BYTES: u64 = 16 << 20;
 
-/// Keeps a copy of a data directory from the disks of its original. Each such place in `sites` needs a `given` copy of its disk, and then
-/// counts as empty.
+/// Keeps a copy of a data directory from the disks of its original. Each such place in `sites` needs a
+/// `given` copy of its disk, and then counts as empty.
 pub(crate) fn leave_original(
     data: &Path,
     cluster: ClusterId,
@@ -70,7 +72,8 @@ fn shares_disk(data: &Path, disk: &Path, original: &Path) -> StartError {
     refused(data, why)
 }
 
-/// Refuses metadata that lacks changes of the backup on its disks. New blocks would get the ids of that backup's (BK-8).
+/// Refuses metadata that lacks changes of the backup on its disks. New blocks would get the ids of that
+/// backup's (BK-8).
 pub(crate) fn refuse_older(layout: &Layout, cluster: ClusterId) -> Result<(), StartError> {
     let disks =
         (0..layout.disks).filter(|&n| !layout.is_retired(n)).map(|n| layout.place(n)).collect::<Vec<_>>();
@@ -96,7 +99,8 @@ pub(crate) fn refuse_older(layout: &Layout, cluster: ClusterId) -> Result<(), St
     Err(refused(&layout.data, why))
 }
 
-/// Whether the stopped stores of these hosts lack entries that a backup of their cluster has. False if one cannot be read.
+/// Whether the stopped stores of these hosts lack entries that a backup of their cluster has. False if one
+/// cannot be read.
 pub fn is_older_than(hosts: &[PathBuf], backup: &pb::BackupManifest) -> bool {
     lacks(hosts, backup, |_| true)
 }

@@ -1,7 +1,8 @@
 //! Disks that people have named with `--disk`: which place each path is, and where a new disk may be made.
 //!
-//! Every disk of a cluster has a number, which decides its host. A named one also has a path and an id. So it is recognised at another
-//! path, and an empty folder at its own path is taken for a mount point whose disk is missing (BL-6).
+//! Every disk of a cluster has a number, which decides its host. A named one also has a path and an id. So it
+//! is recognised at another path, and an empty folder at its own path is taken for a mount point whose disk
+//! is missing (BL-6).
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -150,7 +151,8 @@ impl Naming<'_> {
         Some(disk.owner.cluster) == self.cluster
     }
 
-    /// Follows disks that were mounted in each other's places. One that was displaced and is missing gets the place that became empty.
+    /// Follows disks that were mounted in each other's places. One that was displaced and is missing gets the
+    /// place that became empty.
     fn follow_swaps(&mut self) {
         let numbers = self.layout.named.keys().copied().collect::<Vec<_>>();
         for &n in &numbers {

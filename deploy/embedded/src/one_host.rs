@@ -1,4 +1,5 @@
-//! One whole host in a process of its own. Its directory is laid out as that of the five daemons, so a host can change between the two.
+//! One whole host in a process of its own. Its directory is laid out as that of the five daemons, so a host
+//! can change between the two.
 
 use std::net::SocketAddr;
 use std::os::fd::AsFd as _;
@@ -25,7 +26,8 @@ use crate::loss;
 /// The pause between looks for the secret that the first host makes.
 const SECRET_PAUSE: Duration = Duration::from_millis(200);
 
-/// A whole host of an EggsFS cluster in one process, on one port: registry, shards, coordinator, disks and janitor
+/// A whole host of an EggsFS cluster in one process, on one port: registry, shards, coordinator, disks and
+/// janitor
 ///
 /// It is meant for containers and small sites. A cluster that it creates is closed.
 #[derive(Debug, Parser)]
@@ -40,22 +42,24 @@ pub struct HostSettings {
     host: HostArgs,
     #[command(flatten)]
     replica: ReplicaArgs,
-    /// File with the cluster secret. The first of --peers makes it if it does not exist, and the others wait for a copy
-    /// [default: DIR/secret]
+    /// File with the cluster secret. The first of --peers makes it if it does not exist, and the others wait
+    /// for a copy [default: DIR/secret]
     #[arg(long, value_name = "FILE")]
     secret_file: Option<PathBuf>,
     #[command(flatten)]
     founding: FoundingArgs,
     #[command(flatten)]
     certificate: eggs_dashboard::DashboardArgs,
-    /// A disk: its directory and its storage class, as in /disks/0:FLASH, or a bucket, as in s3://bucket/prefix:CLOUD. Can be repeated.
-    /// An empty or missing directory becomes a new disk, unless the cluster remembers a disk there
+    /// A disk: its directory and its storage class, as in /disks/0:FLASH, or a bucket, as in
+    /// s3://bucket/prefix:CLOUD. Can be repeated. An empty or missing directory becomes a new disk, unless
+    /// the cluster remembers a disk there
     #[arg(long = "disk", value_name = "PATH:CLASS", required = true)]
     disk: Vec<DiskSpec>,
     /// What these disks can fail together with, such as a rack [default: the host's name]
     #[arg(long, value_name = "NAME", value_parser = eggs_blockd::args::domain)]
     failure_domain: Option<String>,
-    /// The id of a disk that is permanently lost, so that a new one can take its place at once. Can be repeated
+    /// The id of a disk that is permanently lost, so that a new one can take its place at once. Can be
+    /// repeated
     #[arg(long, value_name = "ID")]
     replaced: Vec<BlockServiceId>,
     #[command(flatten)]
@@ -166,7 +170,8 @@ impl HostSettings {
     }
 }
 
-/// Runs a new registry alone until there is a cluster, which the disks need to know. `None`: it was stopped before.
+/// Runs a new registry alone until there is a cluster, which the disks need to know. `None`: it was stopped
+/// before.
 async fn find_cluster(
     shuckle: eggs_shuckle::Service,
     parts: &Parts,

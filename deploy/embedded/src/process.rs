@@ -1,4 +1,5 @@
-//! The process that runs the cluster of a data directory: how it makes itself known, and how another process stops it.
+//! The process that runs the cluster of a data directory: how it makes itself known, and how another process
+//! stops it.
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, Read as _, Write as _};
@@ -9,9 +10,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const PID_FILE: &str = "eggsctl.pid";
 const PID_FILE_NEW: &str = ".eggsctl.pid.new";
 
-/// Names the process that runs a cluster in a directory. `eggsctl.pid` there holds its id, and is locked with flock(2)
-/// until the process ends, in whatever way. The file gets its name only when both are done, so the id in a locked file
-/// is that of the process with the lock, never that of a later process with the same number.
+/// Names the process that runs a cluster in a directory. `eggsctl.pid` there holds its id, and is locked with
+/// flock(2) until the process ends, in whatever way. The file gets its name only when both are done, so the
+/// id in a locked file is that of the process with the lock, never that of a later process with the same
+/// number.
 #[derive(Debug)]
 pub struct PidFile {
     path: PathBuf,
@@ -87,7 +89,8 @@ impl Running {
                 return Ok(running);
             }
             let pid = Running::unnamed(data)?.ok_or(StopError::NotRunning)?;
-            // A cluster that starts gets its pid file soon. One that stops, or was killed, releases the directory.
+            // A cluster that starts gets its pid file soon. One that stops, or was killed, releases the
+            // directory.
             if began.elapsed() > timeout {
                 return Err(StopError::NoPidFile { pid });
             }
@@ -95,8 +98,8 @@ impl Running {
         }
     }
 
-    /// Whether another process has the directory open without a pid file: a cluster that is starting or stopping, or
-    /// another program. Returns its id, if it left one.
+    /// Whether another process has the directory open without a pid file: a cluster that is starting or
+    /// stopping, or another program. Returns its id, if it left one.
     fn unnamed(data: &Path) -> io::Result<Option<String>> {
         let mut file = match File::open(data.join("LOCK")) {
             Ok(file) => file,
@@ -143,8 +146,8 @@ impl Running {
     }
 }
 
-/// The lock is released a moment before the process is gone. A zombie, which its parent has not asked about yet, counts
-/// as gone.
+/// The lock is released a moment before the process is gone. A zombie, which its parent has not asked about
+/// yet, counts as gone.
 async fn wait_for_exit(pid: i32) {
     for _ in 0..50 {
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();

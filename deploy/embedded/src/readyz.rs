@@ -1,7 +1,7 @@
 //! `/readyz` of a host: whether it has caught up, so that the next host may stop. [`Readiness`] has the rule.
 //!
-//! A probe gets the last answer, so strangers cannot make the host ask the registry more often. The judging begins with the first probe,
-//! so a host that nobody probes asks for no maps.
+//! A probe gets the last answer, so strangers cannot make the host ask the registry more often. The judging
+//! begins with the first probe, so a host that nobody probes asks for no maps.
 
 use std::time::Duration;
 
@@ -63,14 +63,16 @@ impl Judge {
                 Some(why) if was_ready => tracing::warn!(host, %why, "/readyz fails"),
                 _ => {}
             }
-            // The time of the shards' counts, which an unready host waits for, does not change the version of a map.
+            // The time of the shards' counts, which an unready host waits for, does not change the version of
+            // a map.
             known = map.filter(|_| obstacle.is_none());
             tokio::time::sleep(if obstacle.is_none() { WHILE_READY } else { WHILE_UNREADY }).await;
         }
     }
 }
 
-/// The registry builds a map for each caller that knows none, and asks its replicas. Callers that know one share a recent map.
+/// The registry builds a map for each caller that knows none, and asks its replicas. Callers that know one
+/// share a recent map.
 async fn next_map(registry: &Registry, known: Option<pb::ClusterMapReply>) -> Option<pb::ClusterMapReply> {
     let Some(known) = known else { return registry.map(false).await.ok() };
     let op = Op::Map(pb::ClusterMap { known_version: known.version, ..Default::default() });

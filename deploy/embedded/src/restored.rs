@@ -13,8 +13,9 @@ use crate::plan::absolute;
 use crate::survey::{resolve, survey};
 use crate::{copies, grown};
 
-/// Writes `cluster.toml` and, last, `FORMAT` for a cluster of one host whose stores and secret are in `data`. A start then serves
-/// `disks`, which may be anywhere. Without disks, the start makes the default folders. This call can be repeated, and takes no lock.
+/// Writes `cluster.toml` and, last, `FORMAT` for a cluster of one host whose stores and secret are in `data`.
+/// A start then serves `disks`, which may be anywhere. Without disks, the start makes the default folders.
+/// This call can be repeated, and takes no lock.
 ///
 /// # Errors
 /// If one of `disks` is no disk, if they are too many, or if `data` cannot be written.
@@ -65,8 +66,8 @@ fn write(mut layout: Layout, cluster: ClusterId, disks: &[PathBuf]) -> Result<()
     Ok(eggs_daemon::directory::label(&data, "embedded", cluster)?)
 }
 
-/// Gives each disk the number with which it was formatted, if it has one and that is unused. Otherwise a survivor would get the name of a
-/// dead disk, which the cluster still lists.
+/// Gives each disk the number with which it was formatted, if it has one and that is unused. Otherwise a
+/// survivor would get the name of a dead disk, which the cluster still lists.
 fn add_named(layout: &mut Layout, mut disks: Vec<(Option<usize>, Named)>) {
     disks.sort_by_key(|(number, _)| *number);
     let mut unnumbered = Vec::new();

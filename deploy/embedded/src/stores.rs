@@ -43,7 +43,8 @@ pub(crate) fn unlabelled(layout: &Layout) -> Vec<PathBuf> {
     .collect()
 }
 
-/// For people: what a store lacks. One that is of another kind or version, or of another user, is refused when it is opened.
+/// For people: what a store lacks. One that is of another kind or version, or of another user, is refused
+/// when it is opened.
 fn loss(path: &Path, part: &str) -> Option<String> {
     let shown = path.display();
     match DataDirectory::peek_store(path, part).map_err(|error| error.problem) {

@@ -104,7 +104,8 @@ pub(crate) fn at_once<T: Send + 'static>(
         let (sender, result) = mpsc::channel();
         let path = path.clone();
         let work = work.clone();
-        // A thread that cannot be started drops its sender, and so gives `None`. One that hangs cannot be joined.
+        // A thread that cannot be started drops its sender, and so gives `None`. One that hangs cannot be
+        // joined.
         let _ = std::thread::Builder::new().name("survey".to_owned()).spawn(move || {
             let _ = sender.send(work(&path));
         });

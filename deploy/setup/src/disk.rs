@@ -209,7 +209,8 @@ impl Setup<'_> {
     }
 
     /// `old` is an id or a folder. Without `new`, the new disk is mounted in its place. `is_careful`: refuses
-    /// to give up a disk that is only silent, or one of several that are down, and restarts only when this host may stop.
+    /// to give up a disk that is only silent, or one of several that are down, and restarts only when this
+    /// host may stop.
     ///
     /// # Errors
     /// If it is on another host, or still works in the place of the new one.

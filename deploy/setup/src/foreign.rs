@@ -1,5 +1,5 @@
-//! Rejects disks that belong to another cluster, before a service is set up with them. The usual cause is a reinstalled system, so the
-//! message has the command that restores their cluster.
+//! Rejects disks that belong to another cluster, before a service is set up with them. The usual cause is a
+//! reinstalled system, so the message has the command that restores their cluster.
 
 use std::path::Path;
 

@@ -23,8 +23,8 @@ const STORES: usize = 3;
 pub struct Host {
     /// Default: the system's host name.
     pub name: Option<String>,
-    /// The name or address at which others reach it. Default: its name if that leads here, else its address. A host that is set up already
-    /// changes its address only if this is set.
+    /// The name or address at which others reach it. Default: its name if that leads here, else its address.
+    /// A host that is set up already changes its address only if this is set.
     pub advertise: Option<String>,
     pub disks: Vec<Disk>,
     /// It runs `eggs-host`, and not five services.
@@ -109,7 +109,8 @@ impl Host {
         Ok(Services { name, address, old_address, all })
     }
 
-    /// Rejects settings that would give a running host another name or other disks, or an address that the admin has not asked for.
+    /// Rejects settings that would give a running host another name or other disks, or an address that the
+    /// admin has not asked for.
     fn check_unchanged(&self, before: &Settings, after: &Settings) -> Result {
         let differs = |key: &&str| !before.texts(key).is_empty() && before.texts(key) != after.texts(key);
         let address = self.advertise.is_none().then_some("advertise");
@@ -189,7 +190,8 @@ impl Setup<'_> {
         Ok(joined)
     }
 
-    /// Makes this machine a further host. A restored cluster takes over those of its disks that the backup lists.
+    /// Makes this machine a further host. A restored cluster takes over those of its disks that the backup
+    /// lists.
     ///
     /// # Errors
     /// As [`Setup::init`], and if the cluster has a host of this name.
@@ -330,8 +332,8 @@ impl Setup<'_> {
     }
 }
 
-/// The command that gives this host its present address. `None` unless it advertises one of the `unreachable` addresses, and no longer has
-/// that.
+/// The command that gives this host its present address. `None` unless it advertises one of the `unreachable`
+/// addresses, and no longer has that.
 pub fn readdress_command(unreachable: &[String]) -> Option<String> {
     let is_stale =
         |address: &String| unreachable.contains(address) && eggs_daemon::is_foreign_address(address);

@@ -80,7 +80,8 @@ pub(crate) fn has_data() -> bool {
     Path::new(STATE).join("shuckle/FORMAT").exists()
 }
 
-/// Whether `eggsctl restore` has written the metadata of this host. The services put no `FORMAT` beside their directories.
+/// Whether `eggsctl restore` has written the metadata of this host. The services put no `FORMAT` beside their
+/// directories.
 pub(crate) fn is_restored() -> bool {
     Path::new(STATE).join("FORMAT").exists()
 }
@@ -94,7 +95,8 @@ pub(crate) fn give_restored_state() -> Result {
     Ok(())
 }
 
-/// The cluster whose metadata this host has. The services say what is wrong with a directory that cannot be read.
+/// The cluster whose metadata this host has. The services say what is wrong with a directory that cannot be
+/// read.
 pub(crate) fn cluster() -> Option<eggs_proto::ClusterId> {
     eggs_daemon::DataDirectory::peek(&Path::new(STATE).join("shuckle"), "shuckle").ok()?
 }

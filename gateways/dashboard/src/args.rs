@@ -15,7 +15,8 @@ pub struct DashboardArgs {
     /// The private key of --dashboard-certificate, as PEM
     #[arg(long, value_name = "FILE", requires = "dashboard_certificate")]
     dashboard_key: Option<PathBuf>,
-    /// Also serve share links on this address and port, in plain HTTP, and nothing else. Point a tunnel or a proxy there
+    /// Also serve share links on this address and port, in plain HTTP, and nothing else. Point a tunnel or a
+    /// proxy there
     #[arg(long, value_name = "ADDRESS")]
     pub(crate) links_listen: Option<SocketAddr>,
 }

@@ -92,7 +92,8 @@ pub(crate) async fn guard(State(state): State<Arc<Shared>>, mut request: Request
     response
 }
 
-/// For routes that go by the port's caller. The port gives no rights to a session whose pass a revoke has ended.
+/// For routes that go by the port's caller. The port gives no rights to a session whose pass a revoke has
+/// ended.
 pub(crate) async fn renew(State(state): State<Arc<Shared>>, mut request: Request, next: Next) -> Response {
     let at_port = caller_of(request.extensions());
     let has_no_role = matches!(at_port, access::Caller::Known { role: Role::Stranger, .. });

@@ -39,7 +39,8 @@ enum User {
     Anybody,
     /// The client asks the registry for further passes, so it outlives a change of the user's grants.
     Registered { name: String, id: u64, ceiling: Option<Role> },
-    /// The registry cannot be asked for the pass: it is that of the local user or the secret, or a host is not upgraded.
+    /// The registry cannot be asked for the pass: it is that of the local user or the secret, or a host is
+    /// not upgraded.
     Fixed { name: String, role: Role, number: u64, grants: Vec<(u64, i32)> },
 }
 

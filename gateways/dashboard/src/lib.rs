@@ -1,9 +1,9 @@
 //! The dashboard on the port of the registry: its page, its logins and its HTTP API (`openapi.yaml`).
 //!
-//! [`link`] is what `eggsctl dashboard` asks for. `sessions` exchanges a link or a login for a cookie, `passes`
-//! keeps its rights current, `caller` finds out who sends a request,
-//! `clients` connects to the cluster as that user, and `api` has the routes. The
-//! routes of earlier versions, which only show the cluster map, are in `eggs-shuckle`.
+//! [`link`] is what `eggsctl dashboard` asks for. `sessions` exchanges a link or a login for a cookie,
+//! `passes` keeps its rights current, `caller` finds out who sends a request, `clients` connects to the
+//! cluster as that user, and `api` has the routes. The routes of earlier versions, which only show the
+//! cluster map, are in `eggs-shuckle`.
 //!
 //! Invariants, each with a test that shows it.
 //!
@@ -14,8 +14,9 @@
 //! - **DB-3** A page of another site can neither read files nor change anything
 //!   (`other_sites_trigger_nothing`).
 //! - **DB-4** A browser never runs a stored file (`stored_files_are_no_pages`).
-//! - **DB-5** A share link shows only its file or its tree, only with its password if it has one, and only while it lasts and its maker may read
-//!   that (`a_link_shows_its_tree_and_nothing_else`, `a_link_reads_as_its_maker_until_it_ends`).
+//! - **DB-5** A share link shows only its file or its tree, only with its password if it has one, and only
+//!   while it lasts and its maker may read that (`a_link_shows_its_tree_and_nothing_else`,
+//!   `a_link_reads_as_its_maker_until_it_ends`).
 //!
 //! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
@@ -47,7 +48,8 @@ use eggs_wire::BrowserCertificate;
 use tokio_util::task::AbortOnDropHandle;
 
 pub use crate::args::DashboardArgs;
-/// The name of [`DashboardArgs`] in 0.3.0 and 0.4.0. Both names must mean one type, because `eggs-embedded` has a public field of it.
+/// The name of [`DashboardArgs`] in 0.3.0 and 0.4.0. Both names must mean one type, because `eggs-embedded`
+/// has a public field of it.
 pub use crate::args::DashboardArgs as CertificateArgs;
 use crate::clients::Clients;
 use crate::passes::Passes;
@@ -124,7 +126,8 @@ impl Dashboard {
         let _ = self.state.s3_endpoint.set(url);
     }
 
-    /// Opens the port that serves only share links, if `args` name one. It knows no users, so no visitor can pass for the local one.
+    /// Opens the port that serves only share links, if `args` name one. It knows no users, so no visitor can
+    /// pass for the local one.
     ///
     /// # Errors
     /// For people: the address cannot be used.

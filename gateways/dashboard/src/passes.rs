@@ -44,7 +44,8 @@ impl Passes {
         self.client.get_or_try_init(connect).await
     }
 
-    /// `None`: the login is wrong, has expired, or is of another cluster. The addresses in it are never asked.
+    /// `None`: the login is wrong, has expired, or is of another cluster. The addresses in it are never
+    /// asked.
     pub async fn of_login(&self, login: &Login) -> Result<Option<Pass>> {
         // Its secret is no business of this cluster's registry.
         if login.authority != self.secret.trust().authority() {
@@ -53,8 +54,8 @@ impl Passes {
         Ok(self.open(self.client().await?.pass_for(login).await?))
     }
 
-    /// The present pass of the user of an earlier one, which limits it if it was lowered. `None`: the user was removed, has expired, or
-    /// has a new login.
+    /// The present pass of the user of an earlier one, which limits it if it was lowered. `None`: the user
+    /// was removed, has expired, or has a new login.
     pub async fn after(&self, earlier: &Pass) -> Result<Option<Pass>> {
         let present = self.open(self.client().await?.pass_of(&earlier.name, earlier.id).await?);
         Ok(present.map(|present| match ceiling(earlier) {

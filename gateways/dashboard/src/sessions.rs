@@ -3,7 +3,8 @@
 //! Both are random tokens that stand for the pass of a user. They are kept in the memory of this replica
 //! only, so they need no quorum and end with the process (ADR 0054).
 //!
-//! A revoke ends a user's pass, and a grant does not change it. So a session asks the registry for the present one.
+//! A revoke ends a user's pass, and a grant does not change it. So a session asks the registry for the
+//! present one.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -23,7 +24,8 @@ pub(crate) const LINK_LIFETIME: Duration = Duration::from_secs(10 * 60);
 const SESSION_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
 /// A session that is in use learns of a new grant within this time.
 pub(crate) const PASS_AGE_MAX: Duration = Duration::from_secs(5);
-/// How long a request with a good pass waits for a newer one. The dashboard must also work while the registry has no leader.
+/// How long a request with a good pass waits for a newer one. The dashboard must also work while the registry
+/// has no leader.
 const NEWER_PASS_WAIT_MAX: Duration = Duration::from_secs(1);
 /// Links of one user, and sessions of one user. A new one ends that user's oldest, so no user can end those
 /// of another.
@@ -109,8 +111,8 @@ impl Sessions {
         self.sessions.lock().0.get(&hash(token))?.good_pass(gate, now)
     }
 
-    /// As [`Sessions::find`], for the port, which cannot wait for the registry. A session whose pass has ended gets one without any
-    /// right, with which its request comes as far as [`Sessions::refresh`].
+    /// As [`Sessions::find`], for the port, which cannot wait for the registry. A session whose pass has
+    /// ended gets one without any right, with which its request comes as far as [`Sessions::refresh`].
     pub fn at_port(&self, token: &str, gate: &Gate, now: Instant) -> Option<Pass> {
         let sessions = self.sessions.lock();
         let held = sessions.0.get(&hash(token))?;
@@ -120,8 +122,9 @@ impl Sessions {
         held.good_pass(gate, now).or_else(|| held.is_renewable(now).then(powerless))
     }
 
-    /// Gives a session the present pass of its user, if its own has ended or is older than `age_max`. The session ends if the user gets
-    /// no pass, or one with another role. Fails if its pass has ended and the registry does not answer.
+    /// Gives a session the present pass of its user, if its own has ended or is older than `age_max`. The
+    /// session ends if the user gets no pass, or one with another role. Fails if its pass has ended and the
+    /// registry does not answer.
     pub async fn refresh(&self, token: &str, gate: &Gate, passes: &Passes, age_max: Duration) -> Result<()> {
         let Some(earlier) = self.due(token, gate, age_max, Instant::now()) else { return Ok(()) };
         let is_good = gate.is_good(&earlier);

@@ -1,6 +1,7 @@
 //! What share links show, under `/s/TOKEN` (DB-5, ADR 0079).
 //!
-//! Cookies and passes count for nothing here. Each request asks the registry for its link, and `visit` keeps it within that link.
+//! Cookies and passes count for nothing here. Each request asks the registry for its link, and `visit` keeps
+//! it within that link.
 
 mod html;
 mod visit;

@@ -215,7 +215,8 @@ impl Mount {
         })
     }
 
-    /// Returns the instant at which the directories changed, if that is known. `known`: what has the old name, as far as the mount knows.
+    /// Returns the instant at which the directories changed, if that is known. `known`: what has the old
+    /// name, as far as the mount knows.
     pub async fn rename_in_cluster(
         &self,
         id: RequestId,
@@ -383,7 +384,8 @@ impl Mount {
             return Ok(newest);
         }
         if matches!(request, Request::List { .. }) {
-            // These times decide whether a kept listing is current. Only a listing makes a holder send what it has queued.
+            // These times decide whether a kept listing is current. Only a listing makes a holder send what
+            // it has queued.
             let first =
                 self.cluster.client.list_inode(inode, ListOptions { page: 1, ..ListOptions::default() });
             first.without_asking_others().without_asking_about_moves().next_page().await?;

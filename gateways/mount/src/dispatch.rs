@@ -1,8 +1,9 @@
 //! A running mount: takes the requests of the kernel, lets the names core decide, and does what that says.
 //!
-//! The core is stepped under a lock by whoever has an event: a thread that reads requests, or a task whose call came back. A thread of
-//! its own would cost each request more than the step itself. Nothing but a step happens under the lock, so threads that read
-//! requests never wait (MT-7). Requests about contents go another way (`contents`).
+//! The core is stepped under a lock by whoever has an event: a thread that reads requests, or a task whose
+//! call came back. A thread of its own would cost each request more than the step itself. Nothing but a step
+//! happens under the lock, so threads that read requests never wait (MT-7). Requests about contents go
+//! another way (`contents`).
 
 mod contents;
 pub(crate) mod deadlines;
@@ -40,7 +41,8 @@ use crate::write::WritableFiles;
 
 /// Contents may have to be put together from what is left of them.
 const DATA_TIMEOUT_FACTOR: u32 = 2;
-/// Files that are open for writing answer within the grace time after something has moved last. Long ones take their time to be published.
+/// Files that are open for writing answer within the grace time after something has moved last. Long ones
+/// take their time to be published.
 pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// The client gives up by itself when the time is over, and says more than that there was no answer.
 const LATER: Duration = Duration::from_secs(5);
@@ -190,7 +192,8 @@ impl Mount {
         }
     }
 
-    /// A program has a file open from now on (MT-22). A look-up may have opened it before, in case that an open would follow.
+    /// A program has a file open from now on (MT-22). A look-up may have opened it before, in case that an
+    /// open would follow.
     fn begin_use(&self, handle: HandleId) {
         if let Some(file) = self.files.get(handle) {
             let _runtime = self.runtime.enter();
@@ -273,7 +276,8 @@ impl Mount {
         }
     }
 
-    /// The kernel has let go of the mount. Publishes what programs have written, and waits for what goes on in the background.
+    /// The kernel has let go of the mount. Publishes what programs have written, and waits for what goes on
+    /// in the background.
     pub async fn end(self: &Arc<Self>) {
         self.locks().stop();
         self.writable.cut_off().await;

@@ -1,8 +1,9 @@
 //! Tasks that run on the thread that wakes them (ADR 0048).
 //!
-//! A request of the kernel passes through two or three tasks, and most need nothing but memory. To hand each to the runtime would cost more
-//! than its work, because another thread must wake up. So a thread that is inside [`scope`] runs the tasks that it wakes itself, when the
-//! scope ends and it holds no lock. From anywhere else, the runtime gets a task that opens such a scope.
+//! A request of the kernel passes through two or three tasks, and most need nothing but memory. To hand each
+//! to the runtime would cost more than its work, because another thread must wake up. So a thread that is
+//! inside [`scope`] runs the tasks that it wakes itself, when the scope ends and it holds no lock. From
+//! anywhere else, the runtime gets a task that opens such a scope.
 //!
 //! Threads that read requests run these tasks, so none of them may block (MT-7).
 
@@ -24,7 +25,8 @@ thread_local! {
     static WOKEN: RefCell<Option<VecDeque<(Runnable, Handle)>>> = const { RefCell::new(None) };
 }
 
-/// Starts a task, which ends when the result is dropped, unless that is detached. Its output is `None` after a panic.
+/// Starts a task, which ends when the result is dropped, unless that is detached. Its output is `None` after
+/// a panic.
 pub(crate) fn spawn<T: Send + 'static>(
     (tasks, runtime): (&TaskTracker, &Handle),
     work: impl Future<Output = T> + Send + 'static,

@@ -1,7 +1,8 @@
-//! Moves open files on to versions that other hosts have published: when they have only grown, and when a program takes a lock (MT-17).
+//! Moves open files on to versions that other hosts have published: when they have only grown, and when a
+//! program takes a lock (MT-17).
 //!
-//! The order is always the same. The handles read the new version, then the kernel drops the pages that differ, and only then is the new
-//! size shown. A node makes one such move at a time.
+//! The order is always the same. The handles read the new version, then the kernel drops the pages that
+//! differ, and only then is the new size shown. A node makes one such move at a time.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -127,7 +128,8 @@ impl Mount {
         Ok(Some(reader))
     }
 
-    /// Moves an open file to its newest version if that has only grown. Returns this version, if the node stands for it now.
+    /// Moves an open file to its newest version if that has only grown. Returns this version, if the node
+    /// stands for it now.
     pub async fn follow_growth(&self, node: NodeId) -> Result<Option<InodeInfo>, ClientError> {
         let _turn = self.moves.of(node).lock_owned().await;
         for _ in 0..TRIES_MAX {
@@ -154,7 +156,8 @@ impl Mount {
         Ok(None)
     }
 
-    /// As [`Mount::follow_growth`], for the open file at a place where a look-up has found `there`. So the file keeps its inode number.
+    /// As [`Mount::follow_growth`], for the open file at a place where a look-up has found `there`. So the
+    /// file keeps its inode number.
     pub async fn follow_growth_at(
         &self,
         place: &NameInDir,
@@ -177,8 +180,8 @@ impl Mount {
         });
     }
 
-    /// Moves an open file to its newest version, whatever has changed (MT-14). If that is another one, changes of this host are published
-    /// on top of it. A file that was removed stays as it is.
+    /// Moves an open file to its newest version, whatever has changed (MT-14). If that is another one,
+    /// changes of this host are published on top of it. A file that was removed stays as it is.
     pub async fn refresh(&self, node: NodeId) -> Result<(), Errno> {
         let _turn = self.moves.of(node).lock_owned().await;
         for _ in 0..TRIES_MAX {
@@ -188,7 +191,8 @@ impl Mount {
                 self.names().found_nowhere(node);
             }
             let Some(newest) = newest.filter(|newest| newest.inode() != open.attributes.inode) else {
-                // This waits for earlier notices, such as that of a publication which has met another version.
+                // This waits for earlier notices, such as that of a publication which has met another
+                // version.
                 self.show_size(node).await;
                 return Ok(());
             };
@@ -217,8 +221,9 @@ impl Mount {
         has_moved
     }
 
-    /// Gives the kernel the size of a file. `copy_file_range`, `sendfile`, `splice` and page faults stop at the cached size, and never ask
-    /// for a newer one. The kernel corrects a size that is too large at the first short read.
+    /// Gives the kernel the size of a file. `copy_file_range`, `sendfile`, `splice` and page faults stop at
+    /// the cached size, and never ask for a newer one. The kernel corrects a size that is too large at the
+    /// first short read.
     async fn show_size(&self, node: NodeId) {
         let shown = self.names().size(node);
         self.notices.raise_size(node, shown).await;
@@ -239,7 +244,8 @@ impl Mount {
         is_shown
     }
 
-    /// An open has found that another mount has published `to` over the version `from` of a file that is open for writing.
+    /// An open has found that another mount has published `to` over the version `from` of a file that is open
+    /// for writing.
     pub async fn follow_at_open(&self, node: NodeId, from: InodeId, to: &InodeInfo) {
         let _turn = self.moves.of(node).lock_owned().await;
         self.move_written(node, from, to.clone()).await;

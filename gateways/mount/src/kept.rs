@@ -1,7 +1,9 @@
-//! Versions whose bytes the mount has in memory: small files that it has just published, and those that it has fetched ahead.
+//! Versions whose bytes the mount has in memory: small files that it has just published, and those that it
+//! has fetched ahead.
 //!
-//! The kernel keeps only the pages that a write has filled whole, and a next version needs the pieces of the one before. Versions never
-//! change, so nothing here becomes stale: an open finds out which version a name has, and only then is that looked for here (MT-10).
+//! The kernel keeps only the pages that a write has filled whole, and a next version needs the pieces of the
+//! one before. Versions never change, so nothing here becomes stale: an open finds out which version a name
+//! has, and only then is that looked for here (MT-10).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,7 +30,8 @@ const FETCHED_BYTES: usize = 256;
 const WRITTEN_BYTES: usize = 4 << 10;
 /// Batches that are fetched at a time, each of 4 MiB at most. Further ones are left out.
 const BATCHES_MAX: usize = 8;
-/// Reads wait for a batch until it is this old. A slow disk delays a whole batch, while a single read goes round that disk.
+/// Reads wait for a batch until it is this old. A slow disk delays a whole batch, while a single read goes
+/// round that disk.
 const BATCH_AWAITED_FOR: Duration = Duration::from_millis(250);
 
 /// What is known of a version.
@@ -100,7 +103,8 @@ impl KeptVersions {
         }
     }
 
-    /// A writer has published a version in the place of `replaced`. `own`: see [`FileWriter::own_bytes`]. Returns whether it is kept.
+    /// A writer has published a version in the place of `replaced`. `own`: see [`FileWriter::own_bytes`].
+    /// Returns whether it is kept.
     pub fn published(
         &self,
         writer: &FileWriter,
@@ -147,7 +151,8 @@ impl Mount {
         &self.writable.shared.kept
     }
 
-    /// A program begins to read a file. Fetches the files of at most `size_max` bytes that it is expected to read next.
+    /// A program begins to read a file. Fetches the files of at most `size_max` bytes that it is expected to
+    /// read next.
     pub fn read_small_files_ahead(&self, node: NodeId, size_max: u64) {
         let mut files = self.names().read_ahead_from(node, size_max);
         if files.is_empty() {

@@ -1,4 +1,5 @@
-//! The kernel: its requests become ours, and our replies its own. Nothing outside of this module knows the crate `fuser`.
+//! The kernel: its requests become ours, and our replies its own. Nothing outside of this module knows the
+//! crate `fuser`.
 //!
 //! Every function here is called by a thread that reads requests. It hands the request on and returns (MT-7).
 
@@ -125,7 +126,8 @@ impl Kernel {
         self.pass_gate();
     }
 
-    /// As [`Kernel::ask`], for a request that reads a node. In the past, another user than the mount's also needs today's permission.
+    /// As [`Kernel::ask`], for a request that reads a node. In the past, another user than the mount's also
+    /// needs today's permission.
     fn ask_to_read(&self, header: &fuser::Request, ino: INodeNo, request: Request, responder: Responder) {
         let is_other = |uid: u32| uid != 0 && uid != self.uid;
         let past =

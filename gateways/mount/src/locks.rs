@@ -1,7 +1,8 @@
 //! Locks across hosts: steps [`Locks`] with the calls of programs, and does what it says.
 //!
-//! As with names, the part that has an event steps the core under a mutex. `jobs` has the work that the core asks for, and `leases` the
-//! mount's leases. A call that waits for the holder of a lock has no deadline, and ends when its program gets a signal.
+//! As with names, the part that has an event steps the core under a mutex. `jobs` has the work that the core
+//! asks for, and `leases` the mount's leases. A call that waits for the holder of a lock has no deadline, and
+//! ends when its program gets a signal.
 
 mod expiry;
 mod jobs;
@@ -25,8 +26,8 @@ use crate::dispatch::Mount;
 use crate::kernel::Responder;
 use crate::options::{MoreOptions, Options};
 
-/// close(2) does not wait for the RELEASE that ends a handle's locks, so the program's next call can overtake that. A call that would be
-/// refused at once gives it this long.
+/// close(2) does not wait for the RELEASE that ends a handle's locks, so the program's next call can overtake
+/// that. A call that would be refused at once gives it this long.
 const RELEASE_WITHIN: Duration = Duration::from_millis(20);
 
 /// The locks of a mount.
@@ -106,7 +107,8 @@ impl LockTable {
         }
     }
 
-    /// The lease of a lock that covers a name, or the file with this identity. Of several, one that is in trouble comes first.
+    /// The lease of a lock that covers a name, or the file with this identity. Of several, one that is in
+    /// trouble comes first.
     fn lease_over(&self, place: &NameInDir, identity: Option<u64>) -> Option<Arc<Lease>> {
         let state = self.state.lock();
         let keys = identity.into_iter().flat_map(Key::both).chain(state.keys_of(&Family::of(place)));
@@ -154,8 +156,8 @@ impl LockTable {
     }
 }
 
-/// Ends the locks of a process when it is dropped, which is just before its close is answered. By then the file knows whether the
-/// process was killed (MT-1).
+/// Ends the locks of a process when it is dropped, which is just before its close is answered. By then the
+/// file knows whether the process was killed (MT-1).
 #[derive(Debug)]
 pub(crate) struct Closing {
     mount: Arc<Mount>,
@@ -183,8 +185,8 @@ impl Mount {
         &self.writable.shared.locks
     }
 
-    /// This mount has removed or replaced a name. A look-up may have come in between, so that an open node does not know. The next
-    /// holder of its lock must, even if the lock has never left this host.
+    /// This mount has removed or replaced a name. A look-up may have come in between, so that an open node
+    /// does not know. The next holder of its lock must, even if the lock has never left this host.
     pub fn doubt_locks_at(&self, place: &NameInDir) {
         let mut state = self.locks().state.lock();
         if state.keys_of(&Family::of(place)).next().is_some() {
@@ -234,7 +236,8 @@ impl Mount {
         self.step_locks(state, key, Event::Asked(id, call));
     }
 
-    /// The program of a request has got a signal. Only calls that wait for the holder of a lock end because of that.
+    /// The program of a request has got a signal. Only calls that wait for the holder of a lock end because
+    /// of that.
     pub fn interrupt(self: &Arc<Self>, id: RequestId) {
         let mut state = self.locks().state.lock();
         if let Some(&(key, _)) = state.callers.get(&id) {

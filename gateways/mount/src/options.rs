@@ -8,7 +8,8 @@ use eggs_mount_core::request::Owner;
 use eggs_proto::Time;
 use rustix::process::geteuid;
 
-/// Reads a time as people type it; the second argument is now. `None`: the text is not a valid time, or names one in the future.
+/// Reads a time as people type it; the second argument is now. `None`: the text is not a valid time, or names
+/// one in the future.
 pub type ReadTime = fn(&str, Time) -> Option<Time>;
 
 /// Where what programs have written waits until it is published.
@@ -64,7 +65,8 @@ pub struct MoreOptions {
     pub no_holds: bool,
     /// The mount shows the stored owners and stores those of the calling process, whoever its user is.
     pub stored_owners: bool,
-    /// File handles last, so that an NFS server can export the mount. They are stored beside the [`Stage`]. Not for the past.
+    /// File handles last, so that an NFS server can export the mount. They are stored beside the [`Stage`].
+    /// Not for the past.
     pub nfs: bool,
     /// The bits setuid and setgid of programs take effect. Only for root.
     pub suid: bool,
@@ -73,8 +75,9 @@ pub struct MoreOptions {
 }
 
 impl MoreOptions {
-    /// The owner of new entries, if the mount stands for one user of the cluster. Such a mount shows everything as owned by the user of
-    /// this host, so that grants decide, and not the modes that colleagues have given their files.
+    /// The owner of new entries, if the mount stands for one user of the cluster. Such a mount shows
+    /// everything as owned by the user of this host, so that grants decide, and not the modes that colleagues
+    /// have given their files.
     pub(crate) fn personal_owner(self, options: &Options, client: &Client) -> Option<Owner> {
         // No mode stops root.
         let needs_it = client.works_by_grants() && !geteuid().is_root();

@@ -54,7 +54,8 @@ const HOLDER_CHARS_MAX: usize = HOLDER_BYTES_MAX / 4;
 /// How often a mount that ends looks whether files are still open, or not yet stored.
 const LOOKED_EVERY: Duration = Duration::from_millis(20);
 
-/// How long a process that leaves its mount waits for a moment without open files, and then for its threads to stop.
+/// How long a process that leaves its mount waits for a moment without open files, and then for its threads
+/// to stop.
 const LEAVING_STEP: Duration = Duration::from_secs(3);
 
 /// Why there is no mount, or how it has ended.
@@ -69,15 +70,18 @@ pub enum ServeError {
     /// What programs write cannot wait in the directory that is meant for it.
     #[error("{0}")]
     Stage(io::Error),
-    /// The kernel has cut the connection, and goes on showing a mount that answers nobody. Whoever looks after it should mount again.
+    /// The kernel has cut the connection, and goes on showing a mount that answers nobody. Whoever looks
+    /// after it should mount again.
     #[error("the kernel has aborted the connection")]
     CutOff,
-    /// The mount has ended, and something that programs have written could not be stored: the names of the files.
+    /// The mount has ended, and something that programs have written could not be stored: the names of the
+    /// files.
     #[error("not stored: {0}")]
     Lost(String),
 }
 
-/// As [`serve_at`], at a place that was [prepared](crate::prepare), and without a [`ServiceManager`](crate::ServiceManager).
+/// As [`serve_at`], at a place that was [prepared](crate::prepare), and without a
+/// [`ServiceManager`](crate::ServiceManager).
 ///
 /// # Errors
 /// See [`ServeError`].
@@ -92,9 +96,10 @@ pub fn serve<'a>(
     serve_at(client, pending, (options, MoreOptions::default()), stop, ready)
 }
 
-/// Mounts a directory of a cluster, or takes over its mount from a former process, and serves it until it and all its copies are
-/// unmounted. When `stop` is cancelled, the mount is detached: programs that use it may do so for another `options.grace`. Under
-/// [`keep_mounted`](crate::keep_mounted), it stays for the next process instead. `ready` is called once it is mounted.
+/// Mounts a directory of a cluster, or takes over its mount from a former process, and serves it until it and
+/// all its copies are unmounted. When `stop` is cancelled, the mount is detached: programs that use it may do
+/// so for another `options.grace`. Under [`keep_mounted`](crate::keep_mounted), it stays for the next process
+/// instead. `ready` is called once it is mounted.
 ///
 /// # Errors
 /// See [`ServeError`]. After `ready` was called, only the last two come.
@@ -160,7 +165,8 @@ pub fn serve_at<'a>(
     })
 }
 
-/// Tells each `umount` that has left copies of the mount when the files that programs have closed are stored. Never returns.
+/// Tells each `umount` that has left copies of the mount when the files that programs have closed are stored.
+/// Never returns.
 fn answer_umount(mount: &Mount, connection: &Connection, grace: Duration) -> impl Future<Output = ()> {
     let listener = mount.record.get().and_then(|record| record.listen().ok());
     async move {
@@ -182,7 +188,8 @@ fn answer_umount(mount: &Mount, connection: &Connection, grace: Duration) -> imp
     }
 }
 
-/// Waits for the files that no program has open for writing any more, as long as they make progress. Returns those that are not stored.
+/// Waits for the files that no program has open for writing any more, as long as they make progress. Returns
+/// those that are not stored.
 async fn store_closed(mount: &Mount, connection: &Connection, grace: Duration) -> Vec<String> {
     let shared = &mount.writable.shared;
     shared.note_losses();
@@ -209,8 +216,8 @@ async fn store_closed(mount: &Mount, connection: &Connection, grace: Duration) -
         .collect()
 }
 
-/// The runtimes of the connections for metadata. Their threads last as long as the process, because clones of the client may outlive the
-/// mount.
+/// The runtimes of the connections for metadata. Their threads last as long as the process, because clones of
+/// the client may outlive the mount.
 fn calls_threads() -> io::Result<Vec<Handle>> {
     const THREADS_MAX: usize = 8;
     static STARTED: OnceLock<Vec<Handle>> = OnceLock::new();
@@ -245,7 +252,8 @@ fn named(files: &[String]) -> String {
     }
 }
 
-/// Finds what is to be mounted. After a restart the directory may be missing: the process then still takes over the mount.
+/// Finds what is to be mounted. After a restart the directory may be missing: the process then still takes
+/// over the mount.
 async fn find(
     client: Client,
     pending: &PendingMount,
@@ -342,7 +350,8 @@ async fn stage_directory(mountpoint: &Path, options: &Options) -> io::Result<Pat
     }
 }
 
-/// Publishes what programs have written, as long as that makes progress. Returns the files of which something is lost.
+/// Publishes what programs have written, as long as that makes progress. Returns the files of which something
+/// is lost.
 async fn end(mount: &Arc<Mount>, grace: Duration) -> Vec<String> {
     let mut lost = Vec::new();
     if while_rising(&mount.writable.shared.moved, grace, mount.end()).await.is_none() {
@@ -361,7 +370,8 @@ async fn end(mount: &Arc<Mount>, grace: Duration) -> Vec<String> {
     lost
 }
 
-/// Lets nobody else in, and waits for the programs that use the mount. Copies of it may stay for ever, so there only open files count.
+/// Lets nobody else in, and waits for the programs that use the mount. Copies of it may stay for ever, so
+/// there only open files count.
 async fn detach(mount: &Mount, mountpoint: &Path, session: &Session, grace: Duration) {
     let place = mountpoint.to_owned();
     let connection = Arc::clone(&session.connection);
@@ -379,7 +389,8 @@ async fn detach(mount: &Mount, mountpoint: &Path, session: &Session, grace: Dura
     }
 }
 
-/// Stops reading requests, and answers those that were read. The mount stays, and later requests wait for the next process.
+/// Stops reading requests, and answers those that were read. The mount stays, and later requests wait for the
+/// next process.
 async fn leave(mount: &Mount, mountpoint: &Path, session: &Session, grace: Duration) {
     mount.gate.close_when_unused();
     let unused = until(|| mount.gate.is_closed() || mount.is_unused());

@@ -83,7 +83,8 @@ impl ReadFiles {
         files.iter().for_each(|file| file.reader.hold());
     }
 
-    /// Drops what was fetched for programs that have stopped reading. Returns whether something is left for others.
+    /// Drops what was fetched for programs that have stopped reading. Returns whether something is left for
+    /// others.
     pub fn drop_unread(&self, now: Instant) -> bool {
         if self.budget.is_unused() {
             return false;
@@ -102,7 +103,8 @@ impl ReadFiles {
 }
 
 impl OpenFile {
-    /// The first data from `offset` on, or the first hole. There is one at the end of every file, and nothing behind it.
+    /// The first data from `offset` on, or the first hole. There is one at the end of every file, and nothing
+    /// behind it.
     pub async fn seek(&self, offset: u64, to_data: bool) -> Result<Option<u64>> {
         let size = self.reader.size();
         Ok(if offset >= size {

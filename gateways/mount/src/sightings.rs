@@ -1,8 +1,9 @@
-//! A local file that says where an exported mount has last seen each file, so that file handles outlast the process (MT-24).
+//! A local file that says where an exported mount has last seen each file, so that file handles outlast the
+//! process (MT-24).
 //!
-//! Its entries are hints, which the cluster must confirm. So it needs no sync or checksum. It is a sparse hash table. A bucket has
-//! its length in two bytes, and then its entries, the newest first: node, identity and directory in eight bytes each, the length of the
-//! name in one, and the name.
+//! Its entries are hints, which the cluster must confirm. So it needs no sync or checksum. It is a sparse
+//! hash table. A bucket has its length in two bytes, and then its entries, the newest first: node, identity
+//! and directory in eight bytes each, the length of the name in one, and the name.
 
 use std::fs::File;
 use std::io;

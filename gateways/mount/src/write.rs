@@ -1,11 +1,13 @@
 //! Which files are open for writing, and what the names core asks to be done with them.
 //!
-//! A file gets a task ([`WritableFile`]) when a program opens it for writing, and keeps it until nobody has it open any more. The names
-//! core decides when that is. Names of such files are changed, and attributes too, together with that task.
+//! A file gets a task ([`WritableFile`]) when a program opens it for writing, and keeps it until nobody has
+//! it open any more. The names core decides when that is. Names of such files are changed, and attributes
+//! too, together with that task.
 //!
-//! A write passes `file` (the interface of one file), `task` (which owns the file's core), `staging` (where its bytes wait) and `upload`
-//! (which publishes them). `sources` reads them back, `closer` finds out whether a writer is done, and `shared` has the budgets.
-//! `copy` takes bytes from other files, and `recent` keeps what was read last.
+//! A write passes `file` (the interface of one file), `task` (which owns the file's core), `staging` (where
+//! its bytes wait) and `upload` (which publishes them). `sources` reads them back, `closer` finds out whether
+//! a writer is done, and `shared` has the budgets. `copy` takes bytes from other files, and `recent` keeps
+//! what was read last.
 
 mod closer;
 mod copy;
@@ -82,7 +84,8 @@ impl WritableFiles {
         }
     }
 
-    /// Refuses after [`WritableFiles::cut_off`]. Copies of the mount may still send requests, and must not hear that anything is stored.
+    /// Refuses after [`WritableFiles::cut_off`]. Copies of the mount may still send requests, and must not
+    /// hear that anything is stored.
     pub fn check_not_cut_off(&self) -> Result<(), Errno> {
         if self.is_cut_off.load(Ordering::SeqCst) { Err(Errno::IO) } else { Ok(()) }
     }
@@ -168,14 +171,16 @@ impl Mount {
         file.sync().await
     }
 
-    /// Publishes what programs have written to a file, also through mappings, but not what killed writers have left half-way (MT-1).
+    /// Publishes what programs have written to a file, also through mappings, but not what killed writers
+    /// have left half-way (MT-1).
     pub async fn publish_now(&self, node: NodeId) -> Result<(), Errno> {
         let Some(file) = self.writable.get(node) else { return Ok(()) };
         self.notices.drop_pages(node, Some(0)).await;
         file.hand_over().await
     }
 
-    /// The unpublished changes of a file were made under a lock that has lapsed. They go where they can be undeleted.
+    /// The unpublished changes of a file were made under a lock that has lapsed. They go where they can be
+    /// undeleted.
     pub async fn lock_lost(&self, node: NodeId) -> Result<(), Errno> {
         let Some(file) = self.writable.get(node) else { return Ok(()) };
         file.lock_lost().await

@@ -63,7 +63,8 @@ pub struct Settings {
     #[arg(long = "s3-plain")]
     pub(crate) plain: bool,
 
-    /// MiB that the bodies of all S3 requests may take. Further requests wait [default: 1024, or a quarter of the host's memory if that is less]
+    /// MiB that the bodies of all S3 requests may take. Further requests wait
+    /// [default: 1024, or a quarter of the host's memory if that is less]
     #[arg(long = "s3-memory", value_name = "MIB", value_parser = clap::value_parser!(u32).range(16..=1 << 20))]
     memory: Option<u32>,
 
@@ -71,8 +72,8 @@ pub struct Settings {
     #[arg(long = "s3-region", value_name = "NAME", default_value = "us-east-1", value_parser = region)]
     pub(crate) region: String,
 
-    /// Let web pages of these origins use S3, such as `https://app.example.com`, `https://*.example.com` or `*`.
-    /// They still need a signature or a public directory
+    /// Let web pages of these origins use S3, such as `https://app.example.com`, `https://*.example.com` or
+    /// `*`. They still need a signature or a public directory
     #[arg(long = "s3-cors-origin", value_name = "ORIGIN,…", value_delimiter = ',', value_parser = eggs_s3_core::cors::origin)]
     pub(crate) cors_origins: Vec<String>,
 

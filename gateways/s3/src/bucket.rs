@@ -121,8 +121,8 @@ pub fn shown(directory: Metadata) -> Shown<Metadata> {
     }
 }
 
-/// The instant of a bucket's snapshot, or else the time that its name spells. If the root of the key has moved, the
-/// snapshot may be of its present or its first place.
+/// The instant of a bucket's snapshot, or else the time that its name spells. If the root of the key has
+/// moved, the snapshot may be of its present or its first place.
 async fn instant(caller: &Caller, bucket: &str, snapshot: &str) -> S3Result<Time> {
     let stored = &caller.key.key;
     let present = DirectoryPaths::new(&caller.client).of_keys(vec![stored.clone()]).await.s3()?;
@@ -334,8 +334,9 @@ impl Bucket {
         self.make(upload, name.as_bytes()).mode(0o600).scratch()
     }
 
-    /// As [`Bucket::make`], for an entry that inherits its permissions. `from` spares the look-up: it is the file that is replaced, or the
-    /// nearest directory. New directories between that and the entry pass on the same as they get.
+    /// As [`Bucket::make`], for an entry that inherits its permissions. `from` spares the look-up: it is the
+    /// file that is replaced, or the nearest directory. New directories between that and the entry pass on
+    /// the same as they get.
     pub fn make_inheriting<'a>(
         &self,
         directory: &'a Directory,

@@ -28,7 +28,8 @@ pub const ANONYMOUS: &str = "";
 pub const FRESH: Duration = Duration::from_secs(10);
 /// The same where a new grant should show at once.
 pub const VERY_FRESH: Duration = Duration::from_millis(100);
-/// The same for a key with a root of its own. Another directory can take that over, and `publish` then empties the former one.
+/// The same for a key with a root of its own. Another directory can take that over, and `publish` then
+/// empties the former one.
 const FRESH_ROOT: Duration = Duration::from_secs(1);
 const _: () = assert!(FRESH_ROOT.as_millis() < PUBLISH_PAUSE.as_millis());
 /// If the registry is silent for this long, a known key stays as it is (WI-10).

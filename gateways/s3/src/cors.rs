@@ -81,8 +81,8 @@ pub fn preflight(page: Option<&Page>, asked: &HeaderMap) -> S3Result<Response<Bo
 }
 
 impl Page {
-    /// Applies the rules of a bucket. A change that S3 would have stopped at its preflight is refused here. A form
-    /// has no preflight.
+    /// Applies the rules of a bucket. A change that S3 would have stopped at its preflight is refused here. A
+    /// form has no preflight.
     pub async fn obey_rules(&self, caller: &Caller, bucket: &str, form: Option<FromForm>) -> S3Result<()> {
         let name = Bytes::copy_from_slice(key::bucket(bucket).0.as_bytes());
         let directory = match caller.root.at(Time::ZERO).reach(vec![name], false).await {

@@ -45,8 +45,8 @@ pub struct Receipt {
     url: String,
 }
 
-/// Reads a form up to its file, checks it, and makes `request` the `PutObject` that it stands for. Returns the
-/// file, which reports its failure to `outcome`.
+/// Reads a form up to its file, checks it, and makes `request` the `PutObject` that it stands for. Returns
+/// the file, which reports its failure to `outcome`.
 pub async fn begin(
     request: &mut Parts,
     mut body: Body,

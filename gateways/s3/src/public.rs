@@ -43,8 +43,8 @@ pub async fn is_private(callers: &Callers, caller: &Caller, directory: InodeId) 
     Ok(of(callers, caller, directory).await? == Public::Nothing)
 }
 
-/// Refuses `x-amz-acl: public-read` for a new object or bucket, unless that will be public anyway. The key of a
-/// bucket is empty.
+/// Refuses `x-amz-acl: public-read` for a new object or bucket, unless that will be public anyway. The key of
+/// a bucket is empty.
 pub async fn check_readable(callers: &Callers, caller: &Caller, bucket: &str, key: &str) -> S3Result<()> {
     let mut names = vec![Bytes::copy_from_slice(bucket.as_bytes())];
     names.extend(key::split(key).s3()?.0);

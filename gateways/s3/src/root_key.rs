@@ -1,7 +1,7 @@
 //! An access key and first buckets from the gateway's settings, so that a container needs no script.
 //!
-//! The cluster stores no secret that people have chosen. The gateway checks signatures with it, and then acts with an ordinary key of
-//! the user [`USER`]. So a start with another secret ends the former one.
+//! The cluster stores no secret that people have chosen. The gateway checks signatures with it, and then acts
+//! with an ordinary key of the user [`USER`]. So a start with another secret ends the former one.
 
 use std::path::{Path, PathBuf};
 
@@ -18,7 +18,8 @@ const ID_BYTES_MAX: usize = 128;
 
 #[derive(Debug, Clone, Args)]
 pub struct RootKeyArgs {
-    /// An access key of your choice, with all rights in all buckets. Its secret is in the variable EGGS_S3_SECRET_KEY, or in a file
+    /// An access key of your choice, with all rights in all buckets. Its secret is in the variable
+    /// EGGS_S3_SECRET_KEY, or in a file
     #[arg(long, env = "EGGS_S3_ACCESS_KEY", hide_env_values = true, value_name = "ID")]
     s3_access_key: Option<String>,
     /// A file that has this key

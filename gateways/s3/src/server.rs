@@ -127,7 +127,8 @@ impl Gateway {
         if self.tls.is_some() { "https" } else { "http" }
     }
 
-    /// The URL for S3 clients. If the gateway listens on all addresses, it has `host`, under which others reach this machine.
+    /// The URL for S3 clients. If the gateway listens on all addresses, it has `host`, under which others
+    /// reach this machine.
     pub fn endpoint(&self, host: &str) -> String {
         if self.address.ip().is_unspecified() {
             format!("{}://{host}:{}", self.scheme(), self.address.port())
@@ -193,7 +194,8 @@ pub struct Running {
 }
 
 impl Running {
-    /// Waits until the access key and the buckets of its settings exist, but only for a while, since the cluster may lack its hosts.
+    /// Waits until the access key and the buckets of its settings exist, but only for a while, since the
+    /// cluster may lack its hosts.
     pub async fn await_buckets(&self) {
         const WAIT_MAX: Duration = Duration::from_secs(10);
         let _ = tokio::time::timeout(WAIT_MAX, self.installed.cancelled()).await;

@@ -17,8 +17,8 @@ use crate::callers::{ANONYMOUS, Callers};
 pub struct Signer(pub String);
 
 pub enum Verdict {
-    /// Its extensions have the [`Signer`], and the trailers if it has any. Its body is decoded, and fails if it
-    /// is not the signed one.
+    /// Its extensions have the [`Signer`], and the trailers if it has any. Its body is decoded, and fails if
+    /// it is not the signed one.
     Verified(Request<Body>),
     Refused(Response<Body>),
 }

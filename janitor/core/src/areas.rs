@@ -1,7 +1,9 @@
-//! Marks a tree as an area, or takes the marks off, in waves of requests that can all be sent at once (ADR 0055).
+//! Marks a tree as an area, or takes the marks off, in waves of requests that can all be sent at once (ADR
+//! 0055).
 //!
-//! A pass goes from the top down. An inode that is moved meanwhile can get from what is still to do into what is done, so passes follow each
-//! other until one changes nothing. A janitor that ends leaves nothing but the marks, and the next one begins at the top.
+//! A pass goes from the top down. An inode that is moved meanwhile can get from what is still to do into what
+//! is done, so passes follow each other until one changes nothing. A janitor that ends leaves nothing but the
+//! marks, and the next one begins at the top.
 
 use std::ops::Range;
 
@@ -10,7 +12,8 @@ use eggs_proto::pb;
 
 /// Steps in one wave.
 const WAVE: usize = 64;
-/// Passes of one check. Writers may go on publishing files that need a check, but those have marks of their own.
+/// Passes of one check. Writers may go on publishing files that need a check, but those have marks of their
+/// own.
 const CHECKS_MAX: u32 = 8;
 
 /// The work on one area.
@@ -63,7 +66,8 @@ impl Marking {
     }
 }
 
-/// The number of the marking after which an area must be checked now. An area of 0.3.0 has counted no marking.
+/// The number of the marking after which an area must be checked now. An area of 0.3.0 has counted no
+/// marking.
 pub fn marking_to_check(area: &pb::Area) -> Option<u32> {
     Some(area.markings.max(1))
         .filter(|&marking| area.state() == pb::AreaState::Marked && area.checked < marking)

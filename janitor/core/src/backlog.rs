@@ -1,8 +1,8 @@
 //! How much the collector has still to remove, and how long that takes.
 //!
-//! The collector holds only some hundred entries at a time. So when its work lasts, all that is due is counted beside
-//! it, which is much faster than removing. What is removed is subtracted, and the count is repeated from time to time.
-//! The result is an estimate for people, and decides nothing.
+//! The collector holds only some hundred entries at a time. So when its work lasts, all that is due is
+//! counted beside it, which is much faster than removing. What is removed is subtracted, and the count is
+//! repeated from time to time. The result is an estimate for people, and decides nothing.
 
 use std::time::Duration;
 

@@ -1,9 +1,9 @@
 //! Decides which dead entries of a directory are removed, and how long the others stay.
 //!
-//! An entry is removed when policies and snapshots keep it no longer. Policies stop keeping it when its time is over
-//! (`keep`), or when enough newer versions of the name are there (`versions`). Snapshots keep it if it was visible at
-//! their instants. Under `versioning`, a version also stays for `noncurrent`. The collector, its dry run,
-//! `stat` and the simulation call the same function.
+//! An entry is removed when policies and snapshots keep it no longer. Policies stop keeping it when its time
+//! is over (`keep`), or when enough newer versions of the name are there (`versions`). Snapshots keep it if
+//! it was visible at their instants. Under `versioning`, a version also stays for `noncurrent`. The
+//! collector, its dry run, `stat` and the simulation call the same function.
 
 mod rest;
 mod resume;
@@ -20,12 +20,13 @@ pub use eggs_client_core::retention::Verdict;
 pub use rest::Rests;
 pub use resume::{LastLook, LastLooks, Window};
 
-/// A directory is looked at again after 1/32 of the time for which it keeps entries, at the earliest. So an entry is
-/// read a few dozen times, and is removed a little late.
+/// A directory is looked at again after 1/32 of the time for which it keeps entries, at the earliest. So an
+/// entry is read a few dozen times, and is removed a little late.
 const PARTS: u64 = 32;
 const HOUR: u64 = 3600 * 1_000_000_000;
 const DAY: u64 = 24 * HOUR;
-/// The longest time between two looks at a directory, since policies above it may change, and it may be moved.
+/// The longest time between two looks at a directory, since policies above it may change, and it may be
+/// moved.
 const VISIT_MAX: u64 = 30 * DAY;
 /// A look at entries that this many different snapshots keep leaves no [`Outcome`] (JA-5).
 const HOLDERS_MAX: usize = 64;
@@ -86,7 +87,8 @@ impl Pinned {
         }
     }
 
-    /// Forgets directories that were purged or that another janitor counts. `is_stale` gets each with the time of its next look.
+    /// Forgets directories that were purged or that another janitor counts. `is_stale` gets each with the
+    /// time of its next look.
     pub fn forget(&mut self, is_stale: impl Fn(InodeId, Time) -> bool) {
         let stale = self.directories.iter().filter(|&(&directory, &(_, next))| is_stale(directory, next));
         for directory in stale.map(|(&directory, _)| directory).collect::<Vec<_>>() {
@@ -175,7 +177,8 @@ impl Visit {
         self.now
     }
 
-    /// What a look that has ended can hand to later ones. `None` if it may have skipped entries, or must be repeated at once.
+    /// What a look that has ended can hand to later ones. `None` if it may have skipped entries, or must be
+    /// repeated at once.
     pub(crate) fn outcome(&self) -> Option<Outcome> {
         let outcome = Outcome {
             rule: self.rule.without_pins(),
@@ -191,7 +194,8 @@ impl Visit {
         (is_whole && outcome.holds_at(self.now)).then_some(outcome)
     }
 
-    /// Takes the outcome of an earlier look at the same entries, unless policies, snapshots or time have overtaken it.
+    /// Takes the outcome of an earlier look at the same entries, unless policies, snapshots or time have
+    /// overtaken it.
     pub(crate) fn resume(&mut self, before: &Outcome, pins: &[Pin]) -> bool {
         let resumes = before.holds_at(self.now)
             && before.rule == self.rule.without_pins()
@@ -248,7 +252,8 @@ impl Visit {
         (entry, verdict)
     }
 
-    /// Notes that only a snapshot keeps an entry. The caller does this for the names on the way to a snapshot (GC-9).
+    /// Notes that only a snapshot keeps an entry. The caller does this for the names on the way to a snapshot
+    /// (GC-9).
     pub fn pin(&mut self, entry: &Entry, pin: &Pin) {
         self.changes_at = self.changes_at.min(pin_ends(pin));
         self.pinned.add(size(entry));
@@ -263,7 +268,8 @@ impl Visit {
         self.has_postponed_more = true;
     }
 
-    /// Notes that an entry was due and could not be removed yet: a reader holds it, or its inode has an older name.
+    /// Notes that an entry was due and could not be removed yet: a reader holds it, or its inode has an older
+    /// name.
     pub fn postpone_entry(&mut self, entry: &Entry) {
         if self.postponed.len() >= POSTPONED_MAX {
             return self.postpone();
@@ -272,8 +278,8 @@ impl Visit {
         self.postponed.insert((entry.died_at, entry.target));
     }
 
-    /// Notes that a removed directory was due, and still has dead entries (GC-7). Versions there may stay forever, so under versioning that
-    /// is no reason to look again soon.
+    /// Notes that a removed directory was due, and still has dead entries (GC-7). Versions there may stay
+    /// forever, so under versioning that is no reason to look again soon.
     pub fn filled(&mut self, entry: &Entry) {
         if self.rule.noncurrent.times().all(|said| said.ends <= self.now) {
             return self.postpone_entry(entry);
@@ -287,7 +293,8 @@ impl Visit {
         self.has_versions = true;
     }
 
-    /// Only entries that died before this time can be removed. The verdicts on those do not depend on the others.
+    /// Only entries that died before this time can be removed. The verdicts on those do not depend on the
+    /// others.
     pub fn due_before(&self) -> Time {
         if self.rule.counts_versions(self.now) {
             return self.now.next();
@@ -295,9 +302,10 @@ impl Visit {
         self.rule.kept_here_since(self.now).min(Time(self.now.0.saturating_sub(self.rule.grace_ns))).next()
     }
 
-    /// The rest of the look need not read entries that died at this time or later. Entries that stay matter only for the time of the
-    /// next look, and in a busy directory the first few of them make that as early as it can be. What has died since the look began
-    /// is left to the next one, so that a writer cannot keep a look from ending.
+    /// The rest of the look need not read entries that died at this time or later. Entries that stay matter
+    /// only for the time of the next look, and in a busy directory the first few of them make that as early
+    /// as it can be. What has died since the look began is left to the next one, so that a writer cannot keep
+    /// a look from ending.
     pub fn skips_since(&self) -> Time {
         if self.next() == self.soonest() { self.due_before() } else { self.now.next() }
     }
@@ -318,8 +326,8 @@ impl Visit {
         u64::try_from(kept).unwrap_or(u64::MAX).max(self.rule.grace_ns).min(VISIT_MAX)
     }
 
-    /// How soon versions are counted again, if a policy limits them. Each fsync of a database leaves one, so that is every hour. It
-    /// grows to a day in a directory where nothing dies any more.
+    /// How soon versions are counted again, if a policy limits them. Each fsync of a database leaves one, so
+    /// that is every hour. It grows to a day in a directory where nothing dies any more.
     fn versions_interval(&self) -> u64 {
         if self.rule.counts_versions(self.now) {
             (self.now.0.saturating_sub(self.last_death.0) / PARTS).clamp(HOUR, DAY)
@@ -337,8 +345,8 @@ impl Visit {
     }
 }
 
-/// An entry that can wait beside thousands of others: without extended attributes, and with copies of its texts, which
-/// would otherwise keep the whole page in memory (JA-5).
+/// An entry that can wait beside thousands of others: without extended attributes, and with copies of its
+/// texts, which would otherwise keep the whole page in memory (JA-5).
 fn slim(mut entry: Entry) -> Entry {
     let others = entry.came_from.iter_mut().chain(&mut entry.went_to);
     for name in others.map(|other| &mut other.name).chain([&mut entry.name]) {
@@ -364,15 +372,15 @@ pub fn size(entry: &Entry) -> u64 {
         .map_or(entry.size, |file| file.own_size.unwrap_or(file.size))
 }
 
-/// Whether collection must wait for a transaction that has been under way for half the grace. It may have moved a
-/// directory whose row still names the old parent.
+/// Whether collection must wait for a transaction that has been under way for half the grace. It may have
+/// moved a directory whose row still names the old parent.
 pub fn has_to_wait(transactions: &[TransactionInfo], now: Time, grace_ns: u64) -> bool {
     let begun_before = now.0.saturating_sub(grace_ns / 2);
     transactions.iter().any(|transaction| !transaction.finished && transaction.started_at < begun_before)
 }
 
-/// Whether an entry of a directory is removed by the coordinator, because it owns an inode of another shard. Below level 3,
-/// shards also leave their own directories to the coordinator.
+/// Whether an entry of a directory is removed by the coordinator, because it owns an inode of another shard.
+/// Below level 3, shards also leave their own directories to the coordinator.
 pub fn takes_transaction(directory: InodeId, entry: &Entry, level: u32) -> bool {
     let target = InodeId(entry.target);
     entry.owned

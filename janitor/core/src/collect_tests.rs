@@ -196,7 +196,8 @@ fn it_looks_again_when_less_is_kept() {
     assert_eq!(at(&visit), HOUR + 1);
 }
 
-/// What goes, when the next look is, and how many entries were read. They are given as (name, hours since the death).
+/// What goes, when the next look is, and how many entries were read. They are given as (name, hours since the
+/// death).
 fn look(rule: &Rule, deaths: &BTreeSet<(u8, u64)>, skips: bool) -> (Vec<Entry>, Time, usize) {
     let mut entries: Vec<_> = deaths.iter().map(|&(name, hours)| (name, ago(hours))).collect();
     entries.sort_unstable();

@@ -1,8 +1,9 @@
 //! In which order the collector looks at directories, so that a deleted tree goes in one round (GC-11).
 //!
-//! The name of a deleted directory can be removed only when that directory has no dead entries any more (GC-7). So where a look finds such
-//! a name due, the collector looks at that directory next, whenever its own look was planned. If that leaves it empty, the collector
-//! looks at the parent again. Several looks may be under way at the same time.
+//! The name of a deleted directory can be removed only when that directory has no dead entries any more
+//! (GC-7). So where a look finds such a name due, the collector looks at that directory next, whenever its
+//! own look was planned. If that leaves it empty, the collector looks at the parent again. Several looks may
+//! be under way at the same time.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -104,7 +105,8 @@ impl Descent {
         self.settle(directory, left.is_empty);
     }
 
-    /// A directory that waits for no other is looked at again, or is done. Its parent may then wait for no other.
+    /// A directory that waits for no other is looked at again, or is done. Its parent may then wait for no
+    /// other.
     fn settle(&mut self, mut directory: InodeId, mut is_empty: bool) {
         while let Some(node) = self.nodes.get_mut(&directory).filter(|node| node.waits_for == 0) {
             if node.looks_again {
@@ -137,7 +139,8 @@ mod tests {
 
     use super::*;
 
-    /// Deleted directories with the names of those in them. The entries of `kept` directories cannot all be removed.
+    /// Deleted directories with the names of those in them. The entries of `kept` directories cannot all be
+    /// removed.
     struct Trees {
         names: BTreeMap<InodeId, Vec<InodeId>>,
         /// Directories that have dead files.
@@ -170,7 +173,8 @@ mod tests {
             Left { is_empty: self.is_empty(directory), filled }
         }
 
-        /// Up to four looks are under way, and `order` chooses the one that ends. Returns the number of looks.
+        /// Up to four looks are under way, and `order` chooses the one that ends. Returns the number of
+        /// looks.
         fn round(&mut self, due: Vec<InodeId>, order: &[Index]) -> usize {
             let mut descent = Descent::new(due);
             let mut under_way = Vec::new();
@@ -210,7 +214,8 @@ mod tests {
     }
 
     proptest! {
-        /// GC-11: whichever directories are due beside the top, no name of an empty directory is left, and the round ends soon.
+        /// GC-11: whichever directories are due beside the top, no name of an empty directory is left, and
+        /// the round ends soon.
         #[test]
         fn only_the_ways_to_what_is_kept_are_left(
             parents in prop::collection::vec(any::<Index>(), 1..40),

@@ -103,7 +103,8 @@ impl Disks {
         self.drives.get(&disk).copied().unwrap_or(disk)
     }
 
-    /// Whether each of these new blocks has the span's class and a drive of its own, in a failure domain that the span can lose.
+    /// Whether each of these new blocks has the span's class and a drive of its own, in a failure domain that
+    /// the span can lose.
     pub fn keeps_apart(&self, span: &pb::Span, placed: &[pb::PlacedBlock]) -> bool {
         let Some(pb::Blocks { blocks, parity, .. }) = &span.blocks else { return false };
         let mut holders = blocks.iter().map(|block| block.block_service).collect::<Vec<_>>();
@@ -137,8 +138,8 @@ impl Disks {
         self.all.get(&id)
     }
 
-    /// Whether there is such a disk here; 0, which is none, counts. One that there is not was forgotten, or is newer than the map
-    /// these are of: who forgets something for it asks for the map again first.
+    /// Whether there is such a disk here; 0, which is none, counts. One that there is not was forgotten, or
+    /// is newer than the map these are of: who forgets something for it asks for the map again first.
     pub fn knows(&self, id: BlockServiceId) -> bool {
         id.0 == 0 || self.all.contains_key(&id)
     }
@@ -164,8 +165,8 @@ impl Disks {
         self.all.is_empty()
     }
 
-    /// Whether, since these were looked at, another disk is to be emptied, or one that was to be emptied is gone: what can be
-    /// lost least is other spans now.
+    /// Whether, since these were looked at, another disk is to be emptied, or one that was to be emptied is
+    /// gone: what can be lost least is other spans now.
     pub fn are_overtaken(&self, now: &Disks) -> bool {
         now.to_be_emptied().any(|id| {
             let was = self.get(id).filter(|disk| disk.to_be_emptied()).map(Disk::presence);

@@ -1,12 +1,13 @@
 //! How hard the collector works (GC-10).
 //!
-//! All shards of a host wait while one of them reads or removes dead entries. So the collector begins with short steps and long
-//! pauses, which clients do not notice. Writers do not pause, and one of them can make dead entries much faster than that. So
-//! for every interval by which the collector is late, it doubles its effort: first its share of the time and the length of
-//! its steps, then the number of steps that are under way together.
+//! All shards of a host wait while one of them reads or removes dead entries. So the collector begins with
+//! short steps and long pauses, which clients do not notice. Writers do not pause, and one of them can make
+//! dead entries much faster than that. So for every interval by which the collector is late, it doubles its
+//! effort: first its share of the time and the length of its steps, then the number of steps that are under
+//! way together.
 //!
-//! Lateness alone would let the effort fall to the least whenever the collector has caught up, and the writer would get ahead again. So
-//! [`Momentum`] keeps the effort that the last rounds needed.
+//! Lateness alone would let the effort fall to the least whenever the collector has caught up, and the writer
+//! would get ahead again. So [`Momentum`] keeps the effort that the last rounds needed.
 
 use std::time::Duration;
 
@@ -19,7 +20,8 @@ const BUSY_PERCENT_MIN: u32 = 5;
 const STEP_ENTRIES_MIN: usize = 32;
 /// After this many doublings, steps are as long as requests can be, and further doublings add steps.
 const DOUBLINGS_OF_STEPS: u32 = (BATCH_OPS_MAX / STEP_ENTRIES_MIN).ilog2();
-/// At most 16 steps are under way on a host. Clients wait behind them, and the janitor holds their entries (JA-5).
+/// At most 16 steps are under way on a host. Clients wait behind them, and the janitor holds their entries
+/// (JA-5).
 const DOUBLINGS_MAX: u32 = DOUBLINGS_OF_STEPS + 4;
 /// Health warns when the collector is this many intervals late. It has long worked as hard as it can by then.
 const BEHIND_INTERVALS: u32 = 60;
@@ -58,7 +60,8 @@ impl Effort {
         1 << self.doublings.saturating_sub(DOUBLINGS_OF_STEPS)
     }
 
-    /// How many entries a look asks for at a time, while the collector looks at `directories` of the host. These share the steps.
+    /// How many entries a look asks for at a time, while the collector looks at `directories` of the host.
+    /// These share the steps.
     pub fn page_entries(self, directories: usize) -> u32 {
         let steps = (self.steps() / directories.max(1)).max(1);
         u32::try_from(steps * self.step_entries()).unwrap_or(u32::MAX)
@@ -113,7 +116,8 @@ pub struct Lateness {
 struct Waiting {
     /// Since when the directory that has waited longest is due.
     due_at: Time,
-    /// Since when the collector has had work. What became due while it was idle or paused is no reason to hurry at once.
+    /// Since when the collector has had work. What became due while it was idle or paused is no reason to
+    /// hurry at once.
     busy_since: Time,
 }
 
@@ -124,7 +128,8 @@ impl Lateness {
         self.waiting = due_at.map(|due_at| Waiting { due_at, busy_since });
     }
 
-    /// There is work of unknown age: people have asked for a look at directories, or a host has not said what is due.
+    /// There is work of unknown age: people have asked for a look at directories, or a host has not said what
+    /// is due.
     pub fn asked(&mut self, now: Time) {
         self.waiting.get_or_insert(Waiting { due_at: now, busy_since: now });
     }
@@ -134,7 +139,8 @@ impl Lateness {
         self.waiting = None;
     }
 
-    /// `interval` is the time between two rounds. A directory may wait that long for its round, and as long in it, before it is late.
+    /// `interval` is the time between two rounds. A directory may wait that long for its round, and as long
+    /// in it, before it is late.
     pub fn effort(&self, interval: Duration, now: Time) -> Effort {
         Effort::LEAST.doubled(self.intervals(interval, now).saturating_sub(1))
     }
@@ -197,8 +203,9 @@ mod tests {
         assert_eq!(told(&lateness, second(9601)), (0, false));
     }
 
-    /// The most seconds that the collector is late in a day, and whether health warns at its end. The writer makes `rate` dead
-    /// entries a second. Each request waits 50 ms behind those of the writer, and an entry takes 50 µs.
+    /// The most seconds that the collector is late in a day, and whether health warns at its end. The writer
+    /// makes `rate` dead entries a second. Each request waits 50 ms behind those of the writer, and an entry
+    /// takes 50 µs.
     fn day_beside_writer(rate: u64) -> (u64, bool) {
         let mut lateness = Lateness::default();
         let mut latest = 0;
@@ -229,7 +236,8 @@ mod tests {
         assert!(day_beside_writer(20_000).1);
     }
 
-    /// The most seconds for which an entry waits after the fifth minute, and the effort an hour after the writer has stopped.
+    /// The most seconds for which an entry waits after the fifth minute, and the effort an hour after the
+    /// writer has stopped.
     fn hour_beside_writer(rate: u64) -> (u64, Effort) {
         let mut momentum = Momentum::default();
         let mut longest = 0;

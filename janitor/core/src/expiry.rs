@@ -1,7 +1,7 @@
 //! Which files the policy `expire` deletes, and when (ADR 0082).
 //!
-//! Programs set modification times at will, and `cp -p` brings old ones. So a file's age counts from when its path got its contents, as
-//! `Last-Modified` of S3 does.
+//! Programs set modification times at will, and `cp -p` brings old ones. So a file's age counts from when its
+//! path got its contents, as `Last-Modified` of S3 does.
 
 use eggs_proto::properties::touched_at;
 use eggs_proto::retention::ALL_TIME;
@@ -19,7 +19,8 @@ pub struct Expiry {
 }
 
 impl Expiry {
-    /// A former value counts for a day, and the longest wins. Nothing may be [`missing`](Places::missing) for the directory.
+    /// A former value counts for a day, and the longest wins. Nothing may be [`missing`](Places::missing) for
+    /// the directory.
     pub fn of(places: &Places, directory: InodeId, now: Time) -> Expiry {
         let mut values = places.expire_values(directory);
         values.retain(|said| said.left == Time::MAX && said.ends > now);
@@ -41,7 +42,8 @@ pub enum Verdict {
     },
 }
 
-/// Judges an entry that was listed with its attributes. `placed_at` is the latest `created_at` of the entries of the directories above it.
+/// Judges an entry that was listed with its attributes. `placed_at` is the latest `created_at` of the entries
+/// of the directories above it.
 pub fn judge(entry: &pb::Entry, placed_at: Time, age_ns: u64, now: Time) -> Verdict {
     let target = InodeId(entry.target);
     let Some(file) = &entry.attributes else { return Verdict::Stays };

@@ -1,7 +1,8 @@
 //! Decides whether an exported tree is in a state that its bucket should get (TI-4).
 //!
-//! `rm -r` in a mount removes a tree name by name, and nothing announces that the top will go, too. `undelete` brings the top back first.
-//! A round in the middle of either would delete objects of a directory that was only lost. So a round waits while one may be running.
+//! `rm -r` in a mount removes a tree name by name, and nothing announces that the top will go, too.
+//! `undelete` brings the top back first. A round in the middle of either would delete objects of a directory
+//! that was only lost. So a round waits while one may be running.
 //!
 //! A copy of a cluster has the exports of its original, and must leave their buckets alone.
 //!
@@ -14,9 +15,11 @@ use eggs_proto::pb::{self, StoreBirthmark};
 use crate::Share;
 use crate::share::mix;
 
-/// A janitor ends its round when the registry has not confirmed for this long that the export is still its own.
+/// A janitor ends its round when the registry has not confirmed for this long that the export is still its
+/// own.
 pub const TENURE: Duration = Duration::from_secs(10);
-/// A janitor waits this long after it has got an export. The rest beyond [`TENURE`] is for requests that are under way.
+/// A janitor waits this long after it has got an export. The rest beyond [`TENURE`] is for requests that are
+/// under way.
 pub const HANDOVER: Duration = Duration::from_secs(15);
 /// The time over which a tree that has just changed is watched.
 pub const WATCHED_FOR: Duration = Duration::from_secs(2);
@@ -28,7 +31,8 @@ const WATCHED_FOR_MAX: Duration = Duration::from_secs(60);
 
 /// Whether the janitor with this `boot` has the export with this `id`.
 ///
-/// The highest hash wins, so a janitor that comes or goes moves only its own exports. A first copy can take days.
+/// The highest hash wins, so a janitor that comes or goes moves only its own exports. A first copy can take
+/// days.
 pub fn is_assigned(map: &pb::ClusterMapReply, boot: u64, id: u64) -> bool {
     let members = map.janitor.iter().flat_map(|janitor| &janitor.members);
     let sharing = members.filter(|member| member.upkeep_share.is_some());
@@ -38,13 +42,14 @@ pub fn is_assigned(map: &pb::ClusterMapReply, boot: u64, id: u64) -> bool {
     }
 }
 
-/// Whether the map names several janitors. A janitor that has never seen that does not wait for a [`HANDOVER`].
+/// Whether the map names several janitors. A janitor that has never seen that does not wait for a
+/// [`HANDOVER`].
 pub fn has_company(map: &pb::ClusterMapReply) -> bool {
     map.janitor.as_ref().is_some_and(|janitor| janitor.members.len() > 1)
 }
 
-/// How long a tree is watched whose last deletion was `since_deletion` ago. A removal pauses while a shard elects a leader, so it
-/// gets a quarter of the `interval` between rounds to continue.
+/// How long a tree is watched whose last deletion was `since_deletion` ago. A removal pauses while a shard
+/// elects a leader, so it gets a quarter of the `interval` between rounds to continue.
 pub fn watched_for(interval: Duration, since_deletion: Duration) -> Duration {
     let longest_pause = (interval / 4).clamp(WATCHED_FOR, WATCHED_FOR_MAX);
     if since_deletion < longest_pause { longest_pause } else { WATCHED_FOR }
@@ -57,7 +62,8 @@ pub struct Entries {
     pub deleted: u64,
 }
 
-/// Whether the tree may be half removed or half undeleted, judging by its totals before and after [`watched_for`].
+/// Whether the tree may be half removed or half undeleted, judging by its totals before and after
+/// [`watched_for`].
 pub fn is_in_transition(before: Entries, after: Entries) -> bool {
     let shrinks = after.living < before.living;
     let comes_back = after.living > before.living && after.deleted < before.deleted;
@@ -66,7 +72,8 @@ pub fn is_in_transition(before: Entries, after: Entries) -> bool {
 
 /// Whether an export belongs to another copy of the cluster. `ours` are the birthmarks of this registry.
 ///
-/// A copy has the same stores with other birthmarks. New hosts have new stores, so all hosts may be replaced between two rounds.
+/// A copy has the same stores with other birthmarks. New hosts have new stores, so all hosts may be replaced
+/// between two rounds.
 pub fn is_foreign(export: &pb::Export, ours: &[StoreBirthmark]) -> bool {
     if ours.iter().any(|mark| export.owner.contains(mark)) {
         return false;

@@ -1,5 +1,5 @@
-//! Which janitor erases the garbage of a shard (JA-15), and what it leaves to the chosen one. Also the loans that a page of garbage
-//! lists: where they are returned, and what may be forgotten then (JA-12).
+//! Which janitor erases the garbage of a shard (JA-15), and what it leaves to the chosen one. Also the loans
+//! that a page of garbage lists: where they are returned, and what may be forgotten then (JA-12).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,8 @@ use crate::Share;
 
 /// The shards whose garbage the janitor with this `boot` erases.
 ///
-/// A map from before backups gives no horizon. Only the chosen janitor may act on one, since no backup begins without it (BK-2).
+/// A map from before backups gives no horizon. Only the chosen janitor may act on one, since no backup begins
+/// without it (BK-2).
 pub fn share(map: &pb::ClusterMapReply, boot: u64) -> Share {
     if map.backup_settings.is_some() {
         return Share::of_upkeep(map, boot);

@@ -1,7 +1,8 @@
 //! The gate: every step by which a janitor gives up blocks or redundancy is decided here (JA-20, ADR 0090).
 //!
-//! The janitor and the simulation both call these functions, and do nothing of the kind without their consent. Tiering and collection are
-//! different: they follow policies that people have set, and the shards check each step (TI-1, GC-4).
+//! The janitor and the simulation both call these functions, and do nothing of the kind without their
+//! consent. Tiering and collection are different: they follow policies that people have set, and the shards
+//! check each step (TI-1, GC-4).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,10 +14,12 @@ use eggs_proto::{BlockServiceId, Time, backups, pb};
 use crate::disks::{Disk, Disks, Presence};
 use crate::lost::{Limits, Verdict, Watch, silent};
 
-/// A disk is written off no sooner than this after a rebuild has become possible. The drives of an enclosure return one after the other.
+/// A disk is written off no sooner than this after a rebuild has become possible. The drives of an enclosure
+/// return one after the other.
 const LAST_WAIT: Duration = Duration::from_secs(60);
 
-/// Decides which disks are written off now. [`Watch::look`] proposes disks, and a disk is accepted only if a span can then be rebuilt.
+/// Decides which disks are written off now. [`Watch::look`] proposes disks, and a disk is accepted only if a
+/// span can then be rebuilt.
 pub fn write_offs(
     watch: &mut Watch,
     map: &pb::ClusterMapReply,
@@ -43,7 +46,8 @@ pub fn write_offs(
     verdict
 }
 
-/// Whether some of the spans that may have blocks on disks of this class can be rebuilt on the disks that work.
+/// Whether some of the spans that may have blocks on disks of this class can be rebuilt on the disks that
+/// work.
 fn can_rebuild_from(
     class: u32,
     disks: &Disks,
@@ -57,8 +61,8 @@ fn can_rebuild_from(
     shapes.any(|shape| shape.pool().has(class) && can_rebuild(shape, disks, given_up))
 }
 
-/// Whether a span of this shape with blocks on the missing disks can be rebuilt. `given_up` has the disks that are gone and still hold
-/// blocks. Spans have already left the other written-off disks.
+/// Whether a span of this shape with blocks on the missing disks can be rebuilt. `given_up` has the disks
+/// that are gone and still hold blocks. Spans have already left the other written-off disks.
 fn can_rebuild(shape: &pb::Shape, disks: &Disks, given_up: &BTreeSet<BlockServiceId>) -> bool {
     let pool = if shape.is_fitted() { shape.pool() } else { Pool::Class(shape.storage_class) };
     // A fitted span needs a drive for each block, and any other only a disk.
@@ -77,8 +81,8 @@ fn can_rebuild(shape: &pb::Shape, disks: &Disks, given_up: &BTreeSet<BlockServic
     missing > 0 && (has_spare_place || has_narrower_layout())
 }
 
-/// Whether a span may be stored again in this layout, and its present blocks be erased. It must then survive as many drives as it was
-/// written for, or else as many as the target asks for.
+/// Whether a span may be stored again in this layout, and its present blocks be erased. It must then survive
+/// as many drives as it was written for, or else as many as the target asks for.
 pub fn allows_layout(span: &pb::Span, layout: pb::SpanLayout, disks: &Disks) -> bool {
     disks.shape(span).is_some_and(|shape| {
         let target = disks.hardware().goal(shape.pool()).parity;
@@ -108,13 +112,15 @@ pub fn disposal(disk: BlockServiceId, disks: &Disks) -> Disposal {
     }
 }
 
-/// Whether blocks that no shard knows may be erased now. In a cluster that is in doubt, it may be the shards that are wrong.
+/// Whether blocks that no shard knows may be erased now. In a cluster that is in doubt, it may be the shards
+/// that are wrong.
 pub fn allows_sweep(map: &pb::ClusterMapReply) -> bool {
     !Destruction::Thinning.waits(map)
 }
 
-/// Whether the scrub of a disk may begin to erase the blocks that no shard knows. Only a backup that was made since the metadata last lost
-/// changes shows that no other backup names them. After a restore over a rival cluster, that cluster's blocks have their own sweep.
+/// Whether the scrub of a disk may begin to erase the blocks that no shard knows. Only a backup that was made
+/// since the metadata last lost changes shows that no other backup names them. After a restore over a rival
+/// cluster, that cluster's blocks have their own sweep.
 pub fn allows_sweep_of_disk(map: &pb::ClusterMapReply) -> bool {
     let mut places = backups::report(map).into_iter().flat_map(|report| &report.places);
     let has_rival_blocks = map.backup_settings.as_ref().is_some_and(|settings| settings.has_rival_blocks);

@@ -1,17 +1,20 @@
 //! Which files of a large directory tiering examines again (TI-6).
 //!
-//! To examine a file takes two requests. So a directory that has changed, or in which a file has come of age, gets only a glance: its
-//! listing shows which files are new or have reached the age of a policy. The listing does not show that a file got other spans. So a
-//! thorough look follows, after a time that grows with the directory.
+//! To examine a file takes two requests. So a directory that has changed, or in which a file has come of age,
+//! gets only a glance: its listing shows which files are new or have reached the age of a policy. The listing
+//! does not show that a file got other spans. So a thorough look follows, after a time that grows with the
+//! directory.
 //!
-//! Where the directory has an index, a glance only skims: it lists the names that have changed, and those that its [`Agenda`] has for now.
+//! Where the directory has an index, a glance only skims: it lists the names that have changed, and those
+//! that its [`Agenda`] has for now.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use eggs_proto::{InodeId, Time, pb};
 
-/// Thorough looks at one directory examine this many files for each interval. Smaller directories get no glances.
+/// Thorough looks at one directory examine this many files for each interval. Smaller directories get no
+/// glances.
 const FILES_PER_INTERVAL: u64 = 1024;
 /// A directory with more unfinished files gets no glances (JA-5).
 pub const UNFINISHED_MAX: usize = 1024;
@@ -19,7 +22,8 @@ pub const UNFINISHED_MAX: usize = 1024;
 const LATE_NAMES: Duration = Duration::from_secs(10);
 /// The most names in an agenda (JA-5).
 const AGENDA_MAX: usize = 1 << 15;
-/// An agenda has one name for this many entries. So a listing that fills it again costs that much for each file that comes of age.
+/// An agenda has one name for this many entries. So a listing that fills it again costs that much for each
+/// file that comes of age.
 const ENTRIES_PER_NAME: u64 = 32;
 
 /// The names of a directory that have something to do soonest.
@@ -88,7 +92,8 @@ impl Glance {
         })
     }
 
-    /// A look may skim if it knows the names that have changed after this time. `None`: it must list all names.
+    /// A look may skim if it knows the names that have changed after this time. `None`: it must list all
+    /// names.
     pub fn skims_since(&self, now: Time) -> Option<Time> {
         let since = Time(self.looked_at.0.saturating_sub(LATE_NAMES.as_secs() * 1_000_000_000));
         self.agenda.ends_at.is_none_or(|end| now < end).then_some(since)
@@ -103,7 +108,8 @@ impl Glance {
         (changed, agenda)
     }
 
-    /// Notes what skimming has left. `since` stays, since the next listing must find what has come of age without room in the agenda.
+    /// Notes what skimming has left. `since` stays, since the next listing must find what has come of age
+    /// without room in the agenda.
     pub fn skimmed(mut self, began: Time, unfinished: BTreeSet<InodeId>) -> Option<Glance> {
         self.unfinished.extend(unfinished);
         self.looked_at = began;

@@ -1,7 +1,8 @@
 //! Finds out that a janitor repairs far more slowly than the others, as behind a slow link (JA-19).
 //!
-//! Such a janitor adds little, and its reads fill the link that its host's shards need. Bytes alone do not show it, since one janitor may
-//! be at small files while others are at large ones. So its spans must also take long.
+//! Such a janitor adds little, and its reads fill the link that its host's shards need. Bytes alone do not
+//! show it, since one janitor may be at small files while others are at large ones. So its spans must also
+//! take long.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,7 +11,8 @@ use eggs_proto::Time;
 
 /// A lap is much longer than a heartbeat, which is how old the others' counts are.
 const LAP_MIN: Duration = Duration::from_secs(10);
-/// Blocks count when they are complete, so a lap lasts until a usual janitor has moved this many times what one has in flight.
+/// Blocks count when they are complete, so a lap lasts until a usual janitor has moved this many times what
+/// one has in flight.
 const FLIGHTS_MIN: u64 = 3;
 /// A janitor is far behind if a usual one moves this many times its bytes, …
 const BEHIND_FACTOR: u64 = 4;

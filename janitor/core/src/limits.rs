@@ -1,6 +1,7 @@
 //! Decides when a quota is nearly full, and how much history a limit takes (GC-17, ADR 0078).
 //!
-//! The cut comes from the dead entries themselves. Stored totals only say when to count, so wrong totals destroy nothing.
+//! The cut comes from the dead entries themselves. Stored totals only say when to count, so wrong totals
+//! destroy nothing.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +13,8 @@ use crate::collect::size;
 
 /// A quota is reported from this use on.
 const NEARLY_FULL_PERCENT: u128 = 90;
-/// The most times of death that a count tells apart (JA-5). Beyond that, deaths that are close in time go together.
+/// The most times of death that a count tells apart (JA-5). Beyond that, deaths that are close in time go
+/// together.
 const DEATHS_MAX: usize = 1 << 16;
 
 /// The use of a limit in percent, if it is nearly full. A limit of 0 with nothing in it is not.
@@ -46,9 +48,11 @@ impl History {
         History { now, ..History::default() }
     }
 
-    /// Counts an entry with the verdict of its directory's `rule`. `entered_at` is that of the directory. Returns whether the limit may take it.
+    /// Counts an entry with the verdict of its directory's `rule`. `entered_at` is that of the directory.
+    /// Returns whether the limit may take it.
     ///
-    /// What only the grace keeps does not count: it goes anyway, and the parts of an upload must not push real history out.
+    /// What only the grace keeps does not count: it goes anyway, and the parts of an upload must not push
+    /// real history out.
     pub fn add(&mut self, entry: &Entry, verdict: &Verdict, rule: &Rule, entered_at: Time) -> bool {
         let died_at = Time(entry.died_at);
         let is_pinned = rule.pin(Time(entry.created_at), died_at).is_some();
@@ -81,9 +85,11 @@ impl History {
         self.fixed_bytes
     }
 
-    /// The latest death that must go so that `limit` holds, or so that it holds as well as it can. `None`: nothing must or can go.
+    /// The latest death that must go so that `limit` holds, or so that it holds as well as it can. `None`:
+    /// nothing must or can go.
     ///
-    /// `bytes_max` is the size of the history by totals that were read after the count. People may have purged meanwhile.
+    /// `bytes_max` is the size of the history by totals that were read after the count. People may have
+    /// purged meanwhile.
     pub fn cut(&self, limit: u64, bytes_max: u64) -> Option<Time> {
         let mut excess = self.bytes.min(bytes_max).saturating_sub(limit);
         let mut until = None;

@@ -1,7 +1,8 @@
 //! When disks that are away are given up (JA-4).
 //!
-//! What is away at once is counted by its causes: one broken drive is one, and so is a host that is away with all of its
-//! disks. More causes at once than [`Limits`] allow look like a network that was cut, and then nothing is given up.
+//! What is away at once is counted by its causes: one broken drive is one, and so is a host that is away with
+//! all of its disks. More causes at once than [`Limits`] allow look like a network that was cut, and then
+//! nothing is given up.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -25,8 +26,8 @@ pub struct Limits {
 }
 
 impl Default for Limits {
-    /// Longer than a machine takes to restart and an operator to notice; so few that a cut network loses nothing. A disk
-    /// that is heard of is not missed for `STALE_AFTER`: closer looks see every return.
+    /// Longer than a machine takes to restart and an operator to notice; so few that a cut network loses
+    /// nothing. A disk that is heard of is not missed for `STALE_AFTER`: closer looks see every return.
     fn default() -> Limits {
         let after = Some(Duration::from_secs(15 * 60));
         Limits { after, disks: 2, share_percent: 2, apart: STALE_AFTER }
@@ -48,8 +49,8 @@ impl Limits {
         all.saturating_mul(self.share_percent.min(100) as usize) / 100
     }
 
-    /// Whether `missing` may be given up together: the disks that are away, and those that were given up and have blocks
-    /// still.
+    /// Whether `missing` may be given up together: the disks that are away, and those that were given up and
+    /// have blocks still.
     fn allow(&self, disks: &Disks, missing: &BTreeSet<BlockServiceId>) -> bool {
         let allowed = self.allowed(disks.len());
         if missing.iter().map(|id| disks.drive(id.0)).collect::<BTreeSet<_>>().len() <= allowed {
@@ -78,7 +79,8 @@ impl HostDisks {
     }
 }
 
-/// By failure domain and machine: disks of a rack are on several machines, and each disk of a machine may be a domain.
+/// By failure domain and machine: disks of a rack are on several machines, and each disk of a machine may be
+/// a domain.
 fn hosts<'a>(
     disks: &'a Disks,
     missing: &BTreeSet<BlockServiceId>,
@@ -115,7 +117,8 @@ pub struct Watch {
     looked: Option<Time>,
 }
 
-/// A disk that may be lost. NO_READ without more is what people want: it is no sign of a loss. Neither is a bucket that is away.
+/// A disk that may be lost. NO_READ without more is what people want: it is no sign of a loss. Neither is a
+/// bucket that is away.
 pub fn silent(disk: &Disk) -> bool {
     disk.presence() == Presence::Away && !disk.is_heard_of() && !flags::is_bucket(disk.flags)
 }
@@ -127,8 +130,8 @@ impl Watch {
         self.since.entry(id).and_modify(|since| *since = now.saturating_sub(passed_max).max(*since));
     }
 
-    /// Looks at the disks as they are at `now`, of a clock that is never set. `given_up`: disks that are gone and have
-    /// blocks still; they count.
+    /// Looks at the disks as they are at `now`, of a clock that is never set. `given_up`: disks that are gone
+    /// and have blocks still; they count.
     pub fn look(
         &mut self,
         disks: &Disks,

@@ -1,7 +1,7 @@
 //! Decides which of the versions that writers have marked are restriped (JA-13).
 //!
-//! A writer marks a version that may keep much more alive than its size. The versions after it borrow from it, so plain spans for
-//! the last marked version of a file free the present one of all that came before.
+//! A writer marks a version that may keep much more alive than its size. The versions after it borrow from
+//! it, so plain spans for the last marked version of a file free the present one of all that came before.
 
 use std::collections::BTreeSet;
 

@@ -16,13 +16,15 @@ pub struct Need {
     pub copy: Vec<u32>,
     /// Blocks that cannot be had now and may come back: they are left where they are.
     pub away: Vec<u32>,
-    /// Blocks of the span that its parity can spare, less those that cannot be had. Negative: it cannot be read.
+    /// Blocks of the span that its parity can spare, less those that cannot be had. Negative: it cannot be
+    /// read.
     pub redundancy: i32,
     /// Blocks the span can be read without.
     pub parity: u32,
     /// Bytes of one block.
     pub block_bytes: u64,
-    /// Its copy in a bucket is bad, or the bucket is being emptied and the disks have all blocks. The policy `cloud` makes another one.
+    /// Its copy in a bucket is bad, or the bucket is being emptied and the disks have all blocks. The policy
+    /// `cloud` makes another one.
     pub drops_copy: bool,
 }
 
@@ -96,8 +98,9 @@ impl Need {
         self.rebuild.iter().chain(&self.copy).copied()
     }
 
-    /// Which blocks to replace in one step: the first of these that there is room for. All; without those that can wait;
-    /// one, so that a span that can lose none more can lose one again. `only_copies`: nothing can be rebuilt.
+    /// Which blocks to replace in one step: the first of these that there is room for. All; without those
+    /// that can wait; one, so that a span that can lose none more can lose one again. `only_copies`: nothing
+    /// can be rebuilt.
     pub fn steps(&self, only_copies: bool) -> Vec<Vec<u32>> {
         let rebuild = if only_copies { &[][..] } else { &self.rebuild };
         let all: Vec<u32> = rebuild.iter().chain(&self.copy).copied().collect();

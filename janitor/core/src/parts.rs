@@ -1,7 +1,7 @@
 //! How janitors finish one collection job together (JA-15).
 //!
-//! Each looks at the shards of its share, and reports a part when it is through. The chosen janitor ends the job once every shard is in
-//! some part. A part names its share, so it stays true when shares change.
+//! Each looks at the shards of its share, and reports a part when it is through. The chosen janitor ends the
+//! job once every shard is in some part. A part names its share, so it stays true when shares change.
 
 use eggs_proto::{ShardId, pb};
 

@@ -1,7 +1,8 @@
-//! Decides from the shards' counts which spans are worth listing to spread or refit them, without reading a file (JA-9).
+//! Decides from the shards' counts which spans are worth listing to spread or refit them, without reading a
+//! file (JA-9).
 //!
-//! A pass lists the files of one shape. On three hosts nearly every span is crowded for good, so most shapes never get one.
-//! Times are those since the janitor started.
+//! A pass lists the files of one shape. On three hosts nearly every span is crowded for good, so most shapes
+//! never get one. Times are those since the janitor started.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -37,7 +38,8 @@ pub(crate) fn has_room(disk: &Disk) -> bool {
     spread::has_room(disk.flags, disk.read_only, disk.available_bytes, disk.capacity_bytes)
 }
 
-/// How many such disks of the shape's class each failure domain has. For a fitted one, those of one drive count once.
+/// How many such disks of the shape's class each failure domain has. For a fitted one, those of one drive
+/// count once.
 fn in_domains(shape: &pb::Shape, disks: &Disks, counts: impl Fn(&Disk) -> bool) -> Vec<u32> {
     let mut domains: BTreeMap<&str, BTreeSet<u64>> = BTreeMap::new();
     for (id, disk) in
@@ -114,8 +116,8 @@ impl Passes {
         due.min_by_key(|(shape, _)| (!refit::is_urgent(shape, disks), ended(shape))).map(|(_, count)| count)
     }
 
-    /// The files that a pass takes. If no janitor has moved exposed spans since the last pass began, it takes those of all shares,
-    /// because their janitor may not reach the disks.
+    /// The files that a pass takes. If no janitor has moved exposed spans since the last pass began, it takes
+    /// those of all shares, because their janitor may not reach the disks.
     pub fn share(&self, count: &pb::ShapeCount, own: Share) -> Share {
         let past = self.past.iter().find(|past| count.shape.as_ref() == Some(&past.shape));
         let unmoved = past.filter(|past| past.shape.is_exposed()).and_then(|past| past.unmoved);

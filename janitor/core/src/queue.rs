@@ -6,8 +6,8 @@ use eggs_proto::{BlockServiceId, InodeId};
 
 use crate::disks::Disks;
 
-/// Spans the queue remembers. Those that do not fit are found again by the next look at the disks they are on; at 50
-/// bytes each this is a few MiB.
+/// Spans the queue remembers. Those that do not fit are found again by the next look at the disks they are
+/// on; at 50 bytes each this is a few MiB.
 pub const QUEUE_MAX: usize = 65_536;
 
 /// A span of a file.
@@ -17,8 +17,8 @@ pub struct SpanKey {
     pub offset: u64,
 }
 
-/// How urgent a repair is: less is more urgent. What cannot be read comes last: nothing can be done for it now, and
-/// finding that out takes long.
+/// How urgent a repair is: less is more urgent. What cannot be read comes last: nothing can be done for it
+/// now, and finding that out takes long.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Urgency {
     /// More blocks cannot be had than the parity makes up for.
@@ -52,8 +52,8 @@ impl Queue {
         Queue { by_urgency: BTreeSet::new(), urgencies: BTreeMap::new(), max: max.max(1), dropped: 0 }
     }
 
-    /// Adds a span, or changes how urgent it is. When it is full the least urgent one leaves, which may be this: which one
-    /// that was.
+    /// Adds a span, or changes how urgent it is. When it is full the least urgent one leaves, which may be
+    /// this: which one that was.
     pub fn offer(&mut self, key: SpanKey, urgency: Urgency) -> Option<SpanKey> {
         if let Some(before) = self.urgencies.insert(key, urgency) {
             self.by_urgency.remove(&(before, key));
@@ -94,8 +94,8 @@ impl Queue {
     }
 }
 
-/// Spans that there was no room for, as long as the same disks take blocks. Those that do not fit are tried in their turn
-/// again (JA-5).
+/// Spans that there was no room for, as long as the same disks take blocks. Those that do not fit are tried
+/// in their turn again (JA-5).
 #[derive(Debug, Clone)]
 pub struct NoRoom {
     spans: BTreeSet<SpanKey>,

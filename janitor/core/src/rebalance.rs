@@ -18,7 +18,8 @@ pub const RELIEVED: u64 = 10;
 const SPANS_MAX: usize = 4096;
 /// The most files of its share that a janitor looks at for one plan, however few of them can move.
 const FILES_MAX: usize = 4 * SPANS_MAX;
-/// A disk on which nothing could move is listed again when takers or shares have changed, or else not before this time.
+/// A disk on which nothing could move is listed again when takers or shares have changed, or else not before
+/// this time.
 const FRUITLESS_PAUSE: Duration = Duration::from_secs(3600);
 
 /// A disk that gives blocks, and those that may take them.
@@ -32,7 +33,8 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// The disks of the plan that still take blocks, and none once the giver is relieved. Other janitors move blocks meanwhile.
+    /// The disks of the plan that still take blocks, and none once the giver is relieved. Other janitors move
+    /// blocks meanwhile.
     pub fn takers(&self, disks: &Disks) -> Vec<BlockServiceId> {
         let Some(giver) = disks.get(self.from) else { return Vec::new() };
         let class = classes(disks).remove(&giver.storage_class).unwrap_or_default();
@@ -94,8 +96,8 @@ fn plan_class(class: &[(BlockServiceId, &Disk)]) -> Option<(u64, Plan)> {
     Some((full, Plan { from, to, bytes: above.min(room) }))
 }
 
-/// A janitor's position in the index of one disk. Each plan continues where the last one stopped, so all plans together list the
-/// disk once.
+/// A janitor's position in the index of one disk. Each plan continues where the last one stopped, so all
+/// plans together list the disk once.
 #[derive(Debug, Clone, Default)]
 pub struct Cursor {
     shard: u8,
@@ -133,7 +135,8 @@ pub struct Choice<'a> {
 impl<'a> Choice<'a> {
     pub fn new(plan: &'a Plan, share: Share, cursor: &'a mut Cursor, now: Time) -> Choice<'a> {
         let is_at_end = cursor.fruitless.as_ref().is_some_and(|last| {
-            // While the disks stay as full as they are, the plan stays the same, and listing again would find nothing.
+            // While the disks stay as full as they are, the plan stays the same, and listing again would find
+            // nothing.
             let is_idle = last.plan == *plan && !last.has_gap;
             last.plan.to == plan.to
                 && last.share == share
@@ -210,8 +213,8 @@ impl<'a> Choice<'a> {
     }
 }
 
-/// Whether a block of a span can move from a disk to one of these: to one that has no block of the span, and where it shares
-/// its failure domain and its drive with no more of them than now (JA-7).
+/// Whether a block of a span can move from a disk to one of these: to one that has no block of the span, and
+/// where it shares its failure domain and its drive with no more of them than now (JA-7).
 pub fn can_move(span: &pb::Span, disks: &Disks, from: BlockServiceId, to: &[BlockServiceId]) -> bool {
     let blocks = span.blocks.as_ref().map_or(&[][..], |blocks| &blocks.blocks);
     let domain = |id: BlockServiceId| disks.get(id).map(|disk| &disk.failure_domain);
@@ -300,8 +303,8 @@ mod tests {
         assert!(!can(&[1, 3], 3, &[]));
     }
 
-    /// Chooses as a janitor does, on disk 1 with `files` files in shard 9. Each has a block of 100 bytes there, and one on `beside`.
-    /// Also returns the number of listed files.
+    /// Chooses as a janitor does, on disk 1 with `files` files in shard 9. Each has a block of 100 bytes
+    /// there, and one on `beside`. Also returns the number of listed files.
     fn choose(mut choice: Choice<'_>, files: u64, beside: u64) -> (Vec<SpanKey>, usize) {
         let blocks = [1, beside].map(|block_service| pb::Block { block_service, ..Default::default() });
         let blocks = pb::Blocks { blocks: blocks.to_vec(), stripes: 1, cell_size: 100, ..Default::default() };

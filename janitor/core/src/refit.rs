@@ -1,4 +1,5 @@
-//! Decides which fitted spans are coded again, and how (JA-17). Moving a block is cheaper, so it goes first where it is enough.
+//! Decides which fitted spans are coded again, and how (JA-17). Moving a block is cheaper, so it goes first
+//! where it is enough.
 
 use std::collections::BTreeSet;
 
@@ -47,7 +48,8 @@ pub fn lowers_parity(span: &pb::Span, layout: pb::SpanLayout) -> bool {
     span.blocks.as_ref().is_some_and(|blocks| layout.parity < blocks.parity)
 }
 
-/// The parity that a span must keep, by the quotas of the places that need it. A lock asks for all that the drives allow.
+/// The parity that a span must keep, by the quotas of the places that need it. A lock asks for all that the
+/// drives allow.
 pub fn parity_min(span: &pb::Span, claims: &[Claim], disks: &Disks) -> u32 {
     let Some(shape) = disks.shape(span) else { return 0 };
     let asked = |claim: &Claim| match &claim.policies {

@@ -8,7 +8,8 @@ use crate::disks::{Disk, Disks, Presence};
 use crate::lost::silent;
 use crate::need::Need;
 
-/// The disks whose blocks cannot be read: those that are away, and those that were given up and are not `empty` yet.
+/// The disks whose blocks cannot be read: those that are away, and those that were given up and are not
+/// `empty` yet.
 pub fn missing(disks: &Disks, empty: &BTreeSet<BlockServiceId>) -> BTreeSet<BlockServiceId> {
     let is_missing = |id: BlockServiceId, disk: &Disk| match disk.presence() {
         Presence::Here => false,
@@ -18,8 +19,9 @@ pub fn missing(disks: &Disks, empty: &BTreeSet<BlockServiceId>) -> BTreeSet<Bloc
     disks.iter().filter(|&(id, disk)| is_missing(id, disk)).map(|(id, _)| id).collect()
 }
 
-/// The redundancy of a file with blocks on the disk `at`, if none is left: 0, or less if the file cannot be read. `None` if
-/// some is left, or if the file counts at another disk: one on several of the `missing` disks counts at the first.
+/// The redundancy of a file with blocks on the disk `at`, if none is left: 0, or less if the file cannot be
+/// read. `None` if some is left, or if the file counts at another disk: one on several of the `missing` disks
+/// counts at the first.
 pub fn none_left(
     spans: &[pb::Span],
     at: BlockServiceId,

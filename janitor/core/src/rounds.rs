@@ -1,14 +1,16 @@
-//! Decides when the janitor begins a round of [spreading](crate::spread) below level 3, where the shards list no under-spread spans.
+//! Decides when the janitor begins a round of [spreading](crate::spread) below level 3, where the shards list
+//! no under-spread spans.
 //!
-//! A round reads every span, so it runs seldom: at the start, after an interval, and when spans can be spread better than before.
-//! Times are those since the janitor started.
+//! A round reads every span, so it runs seldom: at the start, after an interval, and when spans can be spread
+//! better than before. Times are those since the janitor started.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::disks::{Disk, Disks};
 
-/// A round begins when the failure domains have not changed for this long, because the disks of a host come one after the other.
+/// A round begins when the failure domains have not changed for this long, because the disks of a host come
+/// one after the other.
 const SETTLE: Duration = Duration::from_secs(5);
 /// A round that has left something out is repeated after this time.
 const AGAIN: Duration = Duration::from_secs(60);
@@ -56,7 +58,8 @@ impl Rounds {
     pub fn see(&mut self, disks: &Disks, now: Duration) {
         let all = domains(disks, |_| true);
         let taking = domains(disks, Disk::takes_blocks);
-        // What was written while a failure domain took no blocks is crowded into the others. So a round follows its return.
+        // What was written while a failure domain took no blocks is crowded into the others. So a round
+        // follows its return.
         if all != self.all || !taking.is_subset(&self.taking) {
             self.changed = Some(now);
         }
@@ -110,8 +113,8 @@ mod tests {
     use super::*;
     use crate::disks::tests::disk;
 
-    /// The seconds at which rounds begin in 200 s. Each takes 20 s, and the interval is 100 s. `hosts` has the flags of each host at a
-    /// second.
+    /// The seconds at which rounds begin in 200 s. Each takes 20 s, and the interval is 100 s. `hosts` has
+    /// the flags of each host at a second.
     fn begins(hosts: impl Fn(u64) -> Vec<u32>, fails: Range<u64>) -> Vec<u64> {
         let mut rounds = Rounds::new(Duration::from_secs(100));
         let mut begun = Vec::new();

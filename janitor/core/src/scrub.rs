@@ -1,9 +1,10 @@
 //! When a file is looked at again, and how fast all of them have to be.
 //!
-//! Every block is to be looked at once per period. All files become due together, at each multiple of half the period, so
-//! that drives can sleep in between. At the pace below, going round everything takes at most two fifths of a period.
-//! So no file waits for longer than nine tenths of it, and what a restart or a slow hour costs has a tenth to spare.
-//! When a file was looked at last is kept with the file, so a janitor that starts goes on where the last one was.
+//! Every block is to be looked at once per period. All files become due together, at each multiple of half
+//! the period, so that drives can sleep in between. At the pace below, going round everything takes at most
+//! two fifths of a period. So no file waits for longer than nine tenths of it, and what a restart or a slow
+//! hour costs has a tenth to spare. When a file was looked at last is kept with the file, so a janitor that
+//! starts goes on where the last one was.
 
 use std::time::Duration;
 
@@ -17,8 +18,8 @@ pub const PERIOD_MIN: Duration = Duration::from_secs(10);
 /// A small cluster is looked at in little time, not as slowly as its period would allow.
 const PACE_MIN: u64 = 1 << 20;
 
-/// Whether a file is to be looked at. `scrubbed_at`: unset when it never was; then it is due as one that was found right
-/// when it was made.
+/// Whether a file is to be looked at. `scrubbed_at`: unset when it never was; then it is due as one that was
+/// found right when it was made.
 pub fn due(scrubbed_at: Time, created_at: Time, period: Duration, now: Time) -> bool {
     let half_ns = (period / 2).as_nanos().max(1);
     let scrub_of = |at: Time| u128::from(at.0) / half_ns;
@@ -54,12 +55,14 @@ pub struct Round {
     pub files_overdue: u64,
     /// The janitor also checks overdue files of other shares. Their janitor may not reach the disks.
     pub helps: bool,
-    /// The file that was looked at longest ago, when the round passed it: no file waits since before. Unset: none yet.
+    /// The file that was looked at longest ago, when the round passed it: no file waits since before. Unset:
+    /// none yet.
     pub oldest: Time,
 }
 
 impl Round {
-    /// The round after this one. A janitor that is behind itself does not help: after a long stop, all would check the same files.
+    /// The round after this one. A janitor that is behind itself does not help: after a long stop, all would
+    /// check the same files.
     pub fn next(&self) -> Round {
         Round { helps: self.files_overdue == 0, ..Round::default() }
     }

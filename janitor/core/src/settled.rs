@@ -1,7 +1,7 @@
 //! Spares the collector a look at a large directory in which nothing has changed or become due (GC-15).
 //!
-//! A directory is looked at regularly even if snapshots or `versions` keep all its dead entries, because more may have died. Its totals say
-//! whether any have. This can only put a removal off, and never causes one.
+//! A directory is looked at regularly even if snapshots or `versions` keep all its dead entries, because more
+//! may have died. Its totals say whether any have. This can only put a removal off, and never causes one.
 
 use std::collections::BTreeMap;
 
@@ -48,7 +48,8 @@ impl Settled {
         }
     }
 
-    /// Gives a new look the outcome of the last one, if reading the entries would give the same. `pins` are all snapshots.
+    /// Gives a new look the outcome of the last one, if reading the entries would give the same. `pins` are
+    /// all snapshots.
     pub fn resume(
         &mut self,
         directory: InodeId,

@@ -1,6 +1,8 @@
-//! Which files a janitor looks after (JA-10), when it may call a disk empty (JA-11), and when it asks to be relieved.
+//! Which files a janitor looks after (JA-10), when it may call a disk empty (JA-11), and when it asks to be
+//! relieved.
 //!
-//! The registry only numbers the janitors. Files are divided by a hash of their id, because a large directory is on one shard.
+//! The registry only numbers the janitors. Files are divided by a hash of their id, because a large directory
+//! is on one shard.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,18 +11,21 @@ use eggs_proto::{InodeId, ShardId, Time, pb};
 
 use crate::SpanKey;
 
-/// The most janitors that divide the files of one shard. Each of them lists all of its files, so this bounds what a shard pays.
+/// The most janitors that divide the files of one shard. Each of them lists all of its files, so this bounds
+/// what a shard pays.
 const JANITORS_PER_SHARD_MAX: u32 = 8;
-/// A file with more blocks than this on a disk is divided by span, so that a few huge files keep all its janitors busy.
+/// A file with more blocks than this on a disk is divided by span, so that a few huge files keep all its
+/// janitors busy.
 const LONG_FILE_BLOCKS: u32 = 16;
 /// A janitor is stuck when all of its repairs have failed for this long. A restart of a host takes less.
 pub const STUCK_AFTER: Duration = Duration::from_secs(30);
 /// A stuck janitor asks for a share again after this time, since only trying shows whether it works again.
 pub const STUCK_FOR: Duration = Duration::from_secs(120);
-/// A janitor that was far too slow asks for a share again after this time at the latest. Each try makes all janitors search again.
+/// A janitor that was far too slow asks for a share again after this time at the latest. Each try makes all
+/// janitors search again.
 const SLOW_FOR: Duration = Duration::from_secs(3600);
-/// A span that has made a janitor stuck does not do so again for this long. After that it is handed over again,
-/// because the other janitors may have recovered.
+/// A span that has made a janitor stuck does not do so again for this long. After that it is handed over
+/// again, because the other janitors may have recovered.
 const HANDED_OVER_FOR: Duration = Duration::from_secs(3600);
 /// The most spans that are remembered. A janitor that fails at more becomes stuck as usual.
 const HANDED_OVER_MAX: usize = 64;
@@ -67,7 +72,8 @@ impl Share {
             .map_or(Share::NONE, |share| Share::new(share.index, share.count))
     }
 
-    /// For work that is divided by whole shards: each shard is in exactly one share. `ListDue` divides in the same way.
+    /// For work that is divided by whole shards: each shard is in exactly one share. `ListDue` divides in the
+    /// same way.
     pub fn owns(self, shard: ShardId) -> bool {
         u32::from(shard.0).checked_rem(self.count) == Some(self.index)
     }
@@ -117,8 +123,8 @@ impl Share {
         self.has_at(InodeId(file.file), if file.blocks > LONG_FILE_BLOCKS { offset } else { 0 })
     }
 
-    /// Whether this janitor helps with a span of another share, once its own are repaired. Each span has one such deputy, so the
-    /// work of a slow janitor is divided evenly.
+    /// Whether this janitor helps with a span of another share, once its own are repaired. Each span has one
+    /// such deputy, so the work of a slow janitor is divided evenly.
     pub fn is_deputy_for(self, file: &pb::ServiceFile, offset: u64) -> bool {
         let id = InodeId(file.file);
         let parts = u64::from(self.per_shard());
@@ -165,8 +171,8 @@ pub(crate) fn mix(number: u64) -> u64 {
 
 /// One janitor's search of the shards' index for a disk that should be emptied.
 ///
-/// The findings of several janitors are never added up to "empty", since shares change at any time. The first janitor looks at the
-/// files of all shares instead, until it meets one (JA-11).
+/// The findings of several janitors are never added up to "empty", since shares change at any time. The first
+/// janitor looks at the files of all shares instead, until it meets one (JA-11).
 #[derive(Debug, Clone)]
 pub struct Search {
     share: Share,
@@ -257,7 +263,8 @@ impl Headway {
         self.failing.clear();
     }
 
-    /// A span that is back after it was handed over does not count, since the others did no better. It would rotate the shares for ever.
+    /// A span that is back after it was handed over does not count, since the others did no better. It would
+    /// rotate the shares for ever.
     pub fn span_failed(&mut self, span: SpanKey, now: Time) {
         self.handed_over.retain(|_, at| now.since(*at) < HANDED_OVER_FOR);
         if self.handed_over.contains_key(&span) && !self.is_stuck(now) {

@@ -1,10 +1,11 @@
 //! Which spans are under-spread, and what moves where so that they are less so (JA-8).
 //!
-//! A span's blocks are to be on different disks in different failure domains. Where a cluster has fewer domains than a span has
-//! blocks, they are to be spread evenly. How far a span is from that is the number of pairs of blocks that share a domain.
-//! A move takes a block out of a domain with `n` of them to one with at most `n - 2`: it takes `n - 1` pairs away and adds
-//! at most `n - 2`. So whichever disk of those the shard takes, there are fewer pairs, and it comes to rest; where nobody has
-//! any two domains that differ by two, nothing moves.
+//! A span's blocks are to be on different disks in different failure domains. Where a cluster has fewer
+//! domains than a span has blocks, they are to be spread evenly. How far a span is from that is the number of
+//! pairs of blocks that share a domain. A move takes a block out of a domain with `n` of them to one with at
+//! most `n - 2`: it takes `n - 1` pairs away and adds at most `n - 2`. So whichever disk of those the shard
+//! takes, there are fewer pairs, and it comes to rest; where nobody has any two domains that differ by two,
+//! nothing moves.
 //!
 //! Drives with several disks are then evened in the same way, as far as that makes no pair in a domain.
 
@@ -26,8 +27,9 @@ pub enum SharedPart<'a> {
     FailureDomain(&'a str),
 }
 
-/// Why a span is under-spread: a disk that has several of its blocks or else a failure domain that has, and their indexes.
-/// `None`: it is not. Of disks that nobody knows (`domain_of` gives `None`) the domain is unknown, not shared.
+/// Why a span is under-spread: a disk that has several of its blocks or else a failure domain that has, and
+/// their indexes. `None`: it is not. Of disks that nobody knows (`domain_of` gives `None`) the domain is
+/// unknown, not shared.
 pub fn shared<'a>(
     blocks: &pb::Blocks,
     domain_of: impl Fn(BlockServiceId) -> Option<&'a str>,
@@ -56,8 +58,9 @@ pub struct BlockMove {
     pub to: Vec<BlockServiceId>,
 }
 
-/// What makes a span less under-spread. `None`: nothing does, or it has something to repair first, or blocks that cannot
-/// be had now. `bad`: blocks that are known, or said, to be missing or damaged although their disk is here.
+/// What makes a span less under-spread. `None`: nothing does, or it has something to repair first, or blocks
+/// that cannot be had now. `bad`: blocks that are known, or said, to be missing or damaged although their
+/// disk is here.
 pub fn step(span: &pb::Span, disks: &Disks, bad: &BTreeSet<(BlockServiceId, BlockId)>) -> Option<BlockMove> {
     let need = Need::of(span, disks, bad);
     if need.any() || !need.away.is_empty() {
@@ -95,8 +98,8 @@ pub fn step(span: &pb::Span, disks: &Disks, bad: &BTreeSet<(BlockServiceId, Bloc
     best_move(&in_domain, &|_, _| true).or_else(|| best_move(&on_drive, &makes_no_pair))
 }
 
-/// A disk that is down to its reserve keeps it for new blocks, unless the source is as full. Spreading must not stop short of the
-/// reserve, or the disk would count as having room for good.
+/// A disk that is down to its reserve keeps it for new blocks, unless the source is as full. Spreading must
+/// not stop short of the reserve, or the disk would count as having room for good.
 fn fits(disk: &Disk, from: &Disk, block_bytes: u64) -> bool {
     let is_emptier = disk.takes_blocks() && fullness(disk) <= fullness(from);
     disk.available_bytes >= block_bytes && (has_room(disk) || is_emptier)
@@ -306,8 +309,8 @@ mod tests {
             prop_assert_eq!((shape.spare_domains() + 1, shape.spare_disks() as usize), (fewest, parity));
         }
 
-        /// JA-8: wherever the shard puts the block, fewer share a domain or a disk, and no more the other; at rest no domain with room has
-        /// two blocks less than another.
+        /// JA-8: wherever the shard puts the block, fewer share a domain or a disk, and no more the other; at
+        /// rest no domain with room has two blocks less than another.
         #[test]
         fn every_move_makes_it_better_and_it_comes_to_rest(
             domains in prop::collection::vec((0u8..6, any::<bool>()), 1..20),

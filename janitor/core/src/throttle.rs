@@ -4,14 +4,15 @@ use std::time::Duration;
 
 use eggs_proto::Time;
 
-/// What may be taken at once after a rest, in time: short enough that nobody notices, long enough for one block.
+/// What may be taken at once after a rest, in time: short enough that nobody notices, long enough for one
+/// block.
 const BURST: Duration = Duration::from_secs(1);
 const NS: u128 = 1_000_000_000;
 
 /// A bucket of tokens: bytes that may be moved.
 ///
-/// What is more than the bucket holds is let through when the bucket is full enough, and paid for after: so a block
-/// that is larger than a second's bytes gets through too.
+/// What is more than the bucket holds is let through when the bucket is full enough, and paid for after: so a
+/// block that is larger than a second's bytes gets through too.
 #[derive(Debug, Clone)]
 pub struct Throttle {
     /// 0: no limit.
@@ -59,15 +60,15 @@ fn nanos(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// How long to leave the disks alone after they were busy for `busy`, so that no more than `percent` of their time goes
-/// to the janitor. 100 and more: no rest; 0 counts as 1.
+/// How long to leave the disks alone after they were busy for `busy`, so that no more than `percent` of their
+/// time goes to the janitor. 100 and more: no rest; 0 counts as 1.
 pub fn rest_after(busy: Duration, percent: u32) -> Duration {
     let percent = percent.clamp(1, 100);
     busy.saturating_mul(100 - percent) / percent
 }
 
-/// Whether repair should yield, by what a host was asked for in some time (JA-18). Users who ask for far less than repair gets, or for
-/// next to nothing, are not held up by it.
+/// Whether repair should yield, by what a host was asked for in some time (JA-18). Users who ask for far less
+/// than repair gets, or for next to nothing, are not held up by it.
 pub fn are_users_busy(users_bytes: u64, upkeep_bytes: u64, time: Duration) -> bool {
     const BYTES_PER_SECOND_MIN: f64 = 500_000.0;
     const UPKEEP_FACTOR: u64 = 10;
@@ -187,7 +188,8 @@ mod tests {
     }
 
     proptest! {
-        /// JA-6: what starts in any time is at most what the rate allows for it, a burst, and the last one taken.
+        /// JA-6: what starts in any time is at most what the rate allows for it, a burst, and the last one
+        /// taken.
         #[test]
         fn never_more_than_the_rate_allows(
             takes in prop::collection::vec((1u64..5000, 0u64..3 * SECOND), 1..60), rate in 1u64..10_000,

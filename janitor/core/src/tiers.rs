@@ -1,4 +1,5 @@
-//! When a span is copied to a bucket, when it leaves the disks or returns to them, and how much may be sent in a day.
+//! When a span is copied to a bucket, when it leaves the disks or returns to them, and how much may be sent
+//! in a day.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,7 +14,8 @@ use eggs_proto::{BlockServiceId, Time, flags, pb};
 use crate::disks::{Disk, Disks, Presence};
 use crate::snapshots::day;
 
-/// Shorter spans stay on the disks: they take little room, and each read of them would be a request to the cloud.
+/// Shorter spans stay on the disks: they take little room, and each read of them would be a request to the
+/// cloud.
 pub const DROPPED_BYTES_MIN: u32 = 1 << 20;
 /// Spans leave the disks of a class early if they are this full, in percent.
 const FULL_PERCENT: u128 = 90;
@@ -22,8 +24,8 @@ const PART_BYTES: u64 = 8 << 20;
 /// Rounds that find nothing to do are followed by a pause of this many times their length.
 const IDLE_TIMES: u32 = 10;
 
-/// The pauses between rounds. Rounds that are all long and idle take a tenth of the time. A single long one, such as the daily walk, does
-/// not delay the next.
+/// The pauses between rounds. Rounds that are all long and idle take a tenth of the time. A single long one,
+/// such as the daily walk, does not delay the next.
 #[derive(Debug, Default)]
 pub struct Pace {
     /// The length of the round before, if that was idle.
@@ -76,7 +78,8 @@ pub fn next_step(span: &pb::Span, age: Duration, tiers: &pb::Tiers, full: &BTree
     }
 }
 
-/// Whether a span is only in a bucket, and all buckets are being drained. One that is merely away is waited for.
+/// Whether a span is only in a bucket, and all buckets are being drained. One that is merely away is waited
+/// for.
 pub fn returns_to_disks(span: &pb::Span, disks: &Disks) -> bool {
     span.is_object()
         && span.all_blocks().all(|object| disks.is_bucket(BlockServiceId(object.block_service)))
@@ -145,7 +148,8 @@ impl Spent {
         }
     }
 
-    /// Counts a step, unless all janitors together have used up the day's bytes or requests. 0 means no limit.
+    /// Counts a step, unless all janitors together have used up the day's bytes or requests. 0 means no
+    /// limit.
     pub fn take(
         &mut self,
         step: Step,

@@ -1,10 +1,12 @@
 //! Carries changed totals up to the root (TO-2), in waves of requests that can all be sent at once.
 //!
-//! First, awaited children learn where they are counted, and old directories are counted a little further. Then each report goes to its
-//! directory, which answers with its own, until the root has answered. Only then the inodes stop being unpropagated. So a janitor that ends at
-//! any point leaves nothing that the next one would not find.
+//! First, awaited children learn where they are counted, and old directories are counted a little further.
+//! Then each report goes to its directory, which answers with its own, until the root has answered. Only then
+//! the inodes stop being unpropagated. So a janitor that ends at any point leaves nothing that the next one
+//! would not find.
 //!
-//! Each janitor lists the marks of its own shards, and climbs through any shard. Reports have versions, so climbs may overlap (TO-3).
+//! Each janitor lists the marks of its own shards, and climbs through any shard. Reports have versions, so
+//! climbs may overlap (TO-3).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,7 +31,8 @@ pub struct Propagated {
 }
 
 impl Propagated {
-    /// Notes a round that has listed all shards of `share`, and whose climbs were all [complete](Climb::is_complete).
+    /// Notes a round that has listed all shards of `share`, and whose climbs were all
+    /// [complete](Climb::is_complete).
     pub fn finished(&mut self, share: Share, current_to: Time) {
         self.own = Some((share, current_to));
     }
@@ -67,7 +70,8 @@ impl Climb {
         Climb { awaited: page.awaited, waiting, unpropagated, ..Climb::default() }
     }
 
-    /// The next operations, each with an inode of its shard; none at the end. All must be [`Climb::answered`] before the next call.
+    /// The next operations, each with an inode of its shard; none at the end. All must be [`Climb::answered`]
+    /// before the next call.
     pub fn next_wave(&mut self) -> Vec<(InodeId, Op)> {
         self.waves += 1;
         if !self.is_propagating {
@@ -156,7 +160,8 @@ mod tests {
         pb::TotalsReport { inode, counted_in, version: 1, ..Default::default() }
     }
 
-    /// Runs a climb over directories of which `parent` says where they are. Returns the names of its operations.
+    /// Runs a climb over directories of which `parent` says where they are. Returns the names of its
+    /// operations.
     fn run(
         unpropagated: impl Iterator<Item = u64>,
         parent: fn(u64) -> u64,

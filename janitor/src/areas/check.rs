@@ -1,4 +1,5 @@
-//! Checks what reaches out of an area, and rewrites the files that would give outside contents away (AR-5, AR-6, ADR 0077).
+//! Checks what reaches out of an area, and rewrites the files that would give outside contents away (AR-5,
+//! AR-6, ADR 0077).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -188,7 +189,8 @@ impl Check<'_> {
         self.failed.insert(borrower.file);
     }
 
-    /// Tells the shard of `step` where the targets of its former names are. Returns how many entries that has changed.
+    /// Tells the shard of `step` where the targets of its former names are. Returns how many entries that has
+    /// changed.
     async fn departed(&mut self, step: &pb::MarkArea, targets: &[u64]) -> u32 {
         locate(self.context, step, targets).await.map_err(|error| self.setback = Some(error)).unwrap_or(0)
     }
@@ -210,9 +212,11 @@ async fn locate(context: &Context, step: &pb::MarkArea, targets: &[u64]) -> Resu
     answer.map_or(Ok(0), |(_, reply)| reply.map(|reply| reply.changed))
 }
 
-/// Checks a file that was published with lenders which may be outside its areas. Afterwards the file has no mark for that.
+/// Checks a file that was published with lenders which may be outside its areas. Afterwards the file has no
+/// mark for that.
 ///
-/// It leaves an area that is being marked for a later round, because the lenders may be about to get that mark.
+/// It leaves an area that is being marked for a later round, because the lenders may be about to get that
+/// mark.
 pub(crate) async fn published(context: &Context, marked: &pb::MarkedFile) -> Result<()> {
     let file = InodeId(marked.file);
     let areas =
@@ -246,7 +250,8 @@ enum Verdict {
     Harmless { purged: Vec<InodeId> },
 }
 
-/// A lender inside the area has a check of its own. One outside is harmless if the file has all of it, and the same holds for its lenders.
+/// A lender inside the area has a check of its own. One outside is harmless if the file has all of it, and
+/// the same holds for its lenders.
 async fn judge(context: &Context, file: InodeId, area: u64) -> Result<Verdict> {
     let mut waiting = vec![file];
     let mut outside = BTreeSet::new();

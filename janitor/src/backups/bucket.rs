@@ -1,5 +1,6 @@
-//! The rounds of a bucket. It needs the contents of the files, too, so each round makes a snapshot of `/`, copies the spans that the
-//! bucket lacks, and then cuts (BK-6). Between rounds it follows the logs, so that the stores need not keep them.
+//! The rounds of a bucket. It needs the contents of the files, too, so each round makes a snapshot of `/`,
+//! copies the spans that the bucket lacks, and then cuts (BK-6). Between rounds it follows the logs, so that
+//! the stores need not keep them.
 
 use std::time::Duration;
 
@@ -24,7 +25,8 @@ const FIRST_RETRY: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// An idle bucket has a round this often, so that old cuts go.
 const IDLE_INTERVAL: Duration = Duration::from_secs(3600);
-/// If the last round was longer, most spans are copied before the snapshot is made. So restriping waits only briefly.
+/// If the last round was longer, most spans are copied before the snapshot is made. So restriping waits only
+/// briefly.
 const SHORT_ROUND: Duration = Duration::from_secs(60);
 
 /// Does not end.
@@ -49,14 +51,15 @@ pub(super) async fn run(context: &Context) {
             () = context.until(|map| bucket_id(map) != Some(id)) => {}
         }
         context.backups.forget(id);
-        // The bucket may be away for long, and the snapshot keeps all files of the cluster. After a failure, the loop tries again.
+        // The bucket may be away for long, and the snapshot keeps all files of the cluster. After a failure,
+        // the loop tries again.
         let _ = snapshot::remove_all_but(context, &[]).await;
         clear(context, id).await;
     }
 }
 
-/// Removes the backups of a bucket that is no longer a place, since its objects are erased from now on. It tries until the bucket has
-/// left the cluster, or the cluster has a bucket for backups again.
+/// Removes the backups of a bucket that is no longer a place, since its objects are erased from now on. It
+/// tries until the bucket has left the cluster, or the cluster has a bucket for backups again.
 async fn clear(context: &Context, id: BlockServiceId) {
     while let Err(error) = place::clear(&context.upkeep.backup_place(id)).await {
         tracing::warn!(bucket = %id, %error, "the backups in the bucket are not removed yet");
@@ -162,7 +165,8 @@ async fn has_lost_copies(context: &Context, writer: &Writer<ServedPlace>) -> Res
     lacks.map_err(|error| BackupError::Source(error.to_string()))
 }
 
-/// Makes a snapshot, and gives the bucket all contents as of its instant. The inner error says why some are missing.
+/// Makes a snapshot, and gives the bucket all contents as of its instant. The inner error says why some are
+/// missing.
 async fn complete(
     context: &Context,
     writer: &mut Writer<ServedPlace>,
@@ -200,7 +204,8 @@ async fn copy(
     tokio::try_join!(copying, following).map(|(copied, ())| copied)
 }
 
-/// Returns when a round is due: at `next` or later if something has changed, and at once if people ask. `map` is from before the last one.
+/// Returns when a round is due: at `next` or later if something has changed, and at once if people ask. `map`
+/// is from before the last one.
 async fn follow_until_due(
     context: &Context,
     id: BlockServiceId,

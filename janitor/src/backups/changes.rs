@@ -1,4 +1,5 @@
-//! Tells from the map when a place needs a round, so that an idle cluster writes nothing and its groups sleep.
+//! Tells from the map when a place needs a round, so that an idle cluster writes nothing and its groups
+//! sleep.
 
 use std::time::Duration;
 

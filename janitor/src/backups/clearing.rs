@@ -1,5 +1,5 @@
-//! Removes the backups of disks that are no longer places, or that keep a purge from freeing space. None goes before it was compared
-//! with the cluster (BK-8).
+//! Removes the backups of disks that are no longer places, or that keep a purge from freeing space. None goes
+//! before it was compared with the cluster (BK-8).
 
 use eggs_backup_core::{BackupError, Source as _, choose, lines, place};
 use eggs_proto::doubt::Destruction;

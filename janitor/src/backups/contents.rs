@@ -1,4 +1,5 @@
-//! Gives every span a copy in a bucket, whatever policies say: also those of deleted files, and of files that only lend (BK-6).
+//! Gives every span a copy in a bucket, whatever policies say: also those of deleted files, and of files that
+//! only lend (BK-6).
 
 use std::collections::BTreeSet;
 
@@ -12,7 +13,8 @@ use parking_lot::Mutex;
 use crate::context::{Context, PAGE};
 use crate::repair::scan::present;
 
-/// Shards, files of a shard, and spans of a file that are worked on at a time. The memory of repairs bounds their bytes.
+/// Shards, files of a shard, and spans of a file that are worked on at a time. The memory of repairs bounds
+/// their bytes.
 const SHARDS_IN_FLIGHT: usize = 8;
 const FILES_IN_FLIGHT: usize = 8;
 const SPANS_IN_FLIGHT: usize = 4;
@@ -58,8 +60,8 @@ pub(super) async fn copy(
     pass.failures.lock().first.take().map_or(Ok(()), Err)
 }
 
-/// Whether one of the files that [`copy`] would find was begun by `instant`. It may have been published later, but no row
-/// shows that: a rename sets the time of the last change, too.
+/// Whether one of the files that [`copy`] would find was begun by `instant`. It may have been published
+/// later, but no row shows that: a rename sets the time of the last change, too.
 pub(super) async fn lacks_copies(
     context: &Context,
     shards: Vec<ShardId>,

@@ -1,9 +1,10 @@
 //! Erases the blocks that a cluster wrote after the backup from which this one was restored.
 //!
-//! A restore leaves their ids out (BK-4), so no file can have them. They stay while any backup of another line may name them.
+//! A restore leaves their ids out (BK-4), so no file can have them. They stay while any backup of another
+//! line may name them.
 //!
-//! A cluster that ran from older metadata has used ids again, as a rule on other disks. Its blocks are those from before the restore that
-//! their shard does not know.
+//! A cluster that ran from older metadata has used ids again, as a rule on other disks. Its blocks are those
+//! from before the restore that their shard does not know.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

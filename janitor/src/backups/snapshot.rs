@@ -1,4 +1,5 @@
-//! The snapshot of `/` at the instant to which the bucket has all contents. It is in the backup, so a restore can go back to it.
+//! The snapshot of `/` at the instant to which the bucket has all contents. It is in the backup, so a restore
+//! can go back to it.
 
 use eggs_backup_core::BackupError;
 use eggs_client::ClientError;

@@ -42,7 +42,8 @@ impl Source for Context {
     }
 }
 
-/// Refuses a cut while others do not believe the clock of a host, because then an effect may seem earlier than its cause.
+/// Refuses a cut while others do not believe the clock of a host, because then an effect may seem earlier
+/// than its cause.
 pub(super) fn check_clocks(map: &pb::ClusterMapReply) -> Result<(), BackupError> {
     let is_wrong = |store: &&pb::StoreInfo| {
         store.alive && Duration::from_nanos(store.clock_offset.unsigned_abs()) > CLOCK_AHEAD_MAX

@@ -19,7 +19,8 @@ pub(crate) const CATCH_UP_MAX: Duration = Duration::from_secs(10);
 #[derive(Debug, Default)]
 pub(crate) struct Backups {
     state: watch::Sender<State>,
-    /// A restripe drops the copies of spans. It holds this for reading, so that it does not come between the copies and the cut (BK-6).
+    /// A restripe drops the copies of spans. It holds this for reading, so that it does not come between the
+    /// copies and the cut (BK-6).
     pub restripes: RwLock<()>,
 }
 
@@ -38,7 +39,8 @@ struct Progress {
     promise: Promise,
     /// The place lacks nothing that the map shows.
     is_idle: bool,
-    /// The place itself has failed its last finished round. Unlike [`Promise::is_failing`], this stays while the next one runs.
+    /// The place itself has failed its last finished round. Unlike [`BackupPromise::is_failing`], this stays
+    /// while the next one runs.
     has_failed: bool,
     /// [`State::hurries`] when its last finished round began.
     hurries: u64,
@@ -70,7 +72,8 @@ impl Backups {
         let present = state.bucket.as_ref().map(|progress| progress.promise.clone());
         // Until its task has begun, nothing is known of the bucket's cuts.
         let bucket = held.or(present).or_else(|| bucket_id(map).map(|_| Promise::default()));
-        // A janitor that has just taken over has no places yet, but the backups of the one before it still count.
+        // A janitor that has just taken over has no places yet, but the backups of the one before it still
+        // count.
         let has_chosen = !state.disks.is_empty() || !map.block_services.iter().any(takes_backups);
         let are_disks_full = has_chosen && !full_classes(&Disks::of(map)).is_empty();
         Some(Promises { disks, bucket, are_disks_full })

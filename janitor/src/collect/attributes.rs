@@ -1,4 +1,5 @@
-//! Collects former attributes. The shards decide which of them go, and need only the instants of the snapshots for that (SH-20).
+//! Collects former attributes. The shards decide which of them go, and need only the instants of the
+//! snapshots for that (SH-20).
 
 use std::time::Instant;
 

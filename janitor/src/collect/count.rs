@@ -1,5 +1,5 @@
-//! Counts what is due while the collector works, so that people see how much that is. It looks at the same directories as
-//! the collector, with twice its effort so that it stays ahead, and changes nothing.
+//! Counts what is due while the collector works, so that people see how much that is. It looks at the same
+//! directories as the collector, with twice its effort so that it stays ahead, and changes nothing.
 
 use std::time::Instant;
 

@@ -1,6 +1,7 @@
 //! A collection job: looks at every directory with dead entries that is or was below the job's directory.
 //!
-//! A janitor that is alone keeps its place in the registry. Several janitors do one part each, and keep their places in memory.
+//! A janitor that is alone keeps its place in the registry. Several janitors do one part each, and keep their
+//! places in memory.
 
 use bytes::Bytes;
 use eggs_client::ClientError;

@@ -1,4 +1,5 @@
-//! Holds the history below a directory to its limit: counts the dead entries, and has the collector remove the oldest (GC-17).
+//! Holds the history below a directory to its limit: counts the dead entries, and has the collector remove
+//! the oldest (GC-17).
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -43,7 +44,8 @@ pub(crate) async fn enforce(context: &Context, top: InodeId, bytes: u64) -> Resu
 
 struct Count {
     history: History,
-    /// Each directory that was reached, with the oldest death in it that the limit may take. A move cannot make one count twice.
+    /// Each directory that was reached, with the oldest death in it that the limit may take. A move cannot
+    /// make one count twice.
     oldest: BTreeMap<InodeId, Time>,
 }
 

@@ -70,8 +70,8 @@ impl<'a> Look<'a> {
         Look { round, directory, order, visit, seen: 0, absent: 0, planned: None, gone, left }
     }
 
-    /// Removes what is due, and sets the time of the next look. `looks` is the number of looks on this host. If the round is
-    /// stopped, the directory stays due.
+    /// Removes what is due, and sets the time of the next look. `looks` is the number of looks on this host.
+    /// If the round is stopped, the directory stays due.
     pub async fn run(&mut self, looks: &AtomicUsize) -> Result<(), ClientError> {
         let context = self.round.context;
         if !self.visit.rule().keeps_all(self.round.now) && !self.resumes().await {
@@ -83,7 +83,8 @@ impl<'a> Look<'a> {
                 Err(error) => return Err(error),
             }
         }
-        // A deleted tree may lead into the shards of other janitors, which count their directories themselves.
+        // A deleted tree may lead into the shards of other janitors, which count their directories
+        // themselves.
         let is_own = self.round.share.owns(self.directory.shard());
         let pinned = if is_own { self.visit.pinned } else { Sum::default() };
         context.pinned.lock().set(self.directory, pinned, self.visit.next());
@@ -100,7 +101,8 @@ impl<'a> Look<'a> {
         Ok(())
     }
 
-    /// Whether the outcome of the last look still holds (GC-15), or the directory rests (GC-18). A job reads everything, since people have asked for that.
+    /// Whether the outcome of the last look still holds (GC-15), or the directory rests (GC-18). A job reads
+    /// everything, since people have asked for that.
     async fn resumes(&mut self) -> bool {
         let Round { context, keepers, job, .. } = self.round;
         if job.is_none() && context.rests.lock().put_off(self.directory, &mut self.visit) {
@@ -130,7 +132,8 @@ impl<'a> Look<'a> {
         Stamp::of(&self.round.context.upkeep.stored_totals(self.directory).await.ok()??)
     }
 
-    /// The entries to read: those whose verdict may have changed since the last look, if the directory's index tells (GC-16).
+    /// The entries to read: those whose verdict may have changed since the last look, if the directory's
+    /// index tells (GC-16).
     async fn entries(&mut self) -> Result<DeadEntries, ClientError> {
         let Round { context, keepers, job, .. } = self.round;
         let upkeep = &context.upkeep;
@@ -235,7 +238,8 @@ impl<'a> Look<'a> {
         }
         if result.is_ok() && !self.round.is_stopped() {
             let steps = local.chunks(effort.step_entries());
-            // Most directories need one step, and the time of the next look goes with it. That time must be right if entries are left.
+            // Most directories need one step, and the time of the next look goes with it. That time must be
+            // right if entries are left.
             self.planned = (are_last && steps.len() == 1).then(|| self.visit.soonest());
             let replies = join_all(steps.map(|step| self.collect(step))).await;
             let mut local = local.into_iter();
@@ -265,7 +269,8 @@ impl<'a> Look<'a> {
         self.round.context.upkeep.collect(op, self.planned).await
     }
 
-    /// Checks what the directory's shard cannot see, and removes the entry if that takes a transaction. Most entries need no request.
+    /// Checks what the directory's shard cannot see, and removes the entry if that takes a transaction. Most
+    /// entries need no request.
     async fn check(&self, entry: &pb::Entry) -> Result<Fate, ClientError> {
         let Round { context, keepers, level, .. } = self.round;
         let way = match keepers.pin_behind(&context.upkeep, entry).await {
@@ -293,7 +298,8 @@ impl<'a> Look<'a> {
         }
     }
 
-    /// The name before this one, if another shard still has it (GC-2). The directory's shard checks its own names itself.
+    /// The name before this one, if another shard still has it (GC-2). The directory's shard checks its own
+    /// names itself.
     async fn older_name_elsewhere(&self, entry: &pb::Entry) -> Result<Option<DeadName>, ClientError> {
         let Some(older) = older_name(entry) else { return Ok(None) };
         let directory = InodeId(older.directory);
@@ -365,15 +371,16 @@ impl<'a> Look<'a> {
             task.spans_done += gone.entries;
             task.bytes_done = task.bytes_done.saturating_add(gone.bytes);
         });
-        // The eraser asks all shards. Where a policy gives blocks to smaller files, these wait for its next regular round.
+        // The eraser asks all shards. Where a policy gives blocks to smaller files, these wait for its next
+        // regular round.
         if has_blocks {
             context.made_garbage();
         }
     }
 }
 
-/// Reads a page, and further ones for as long as a removal is under way, up to `limit` entries. In a busy directory pages are short,
-/// because the shard skips many entries.
+/// Reads a page, and further ones for as long as a removal is under way, up to `limit` entries. In a busy
+/// directory pages are short, because the shard skips many entries.
 async fn read(
     entries: &mut DeadEntries,
     limit: u32,

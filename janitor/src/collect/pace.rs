@@ -32,7 +32,8 @@ pub(super) async fn rest(effort: Effort, began: Instant) {
     }
 }
 
-/// Whether a class of disks has less free space than the reserve for blocks of lost disks, or a disk with metadata is almost full.
+/// Whether a class of disks has less free space than the reserve for blocks of lost disks, or a disk with
+/// metadata is almost full.
 fn is_nearly_full(map: &pb::ClusterMapReply) -> bool {
     if map.stores.iter().any(|store| store.alive && store.full) {
         return true;

@@ -26,7 +26,8 @@ pub(super) const DECIDED_FOR: Duration = Duration::from_secs(10);
 /// The most directories whose places are asked for together.
 pub(super) const PLACES_TOGETHER: usize = 64;
 
-/// The places that were read a moment ago. Older ones are read again, because people may have changed policies.
+/// The places that were read a moment ago. Older ones are read again, because people may have changed
+/// policies.
 pub(super) struct Known {
     places: Places,
     since: Instant,
@@ -37,7 +38,8 @@ impl Known {
         Known { places: Places::default(), since: Instant::now() }
     }
 
-    /// Returns the places, with all that decide about a directory. If it must ask for them, it also asks for `upcoming` directories.
+    /// Returns the places, with all that decide about a directory. If it must ask for them, it also asks for
+    /// `upcoming` directories.
     pub async fn of(
         &mut self,
         round: &Round<'_>,
@@ -109,8 +111,8 @@ impl<'a> Round<'a> {
         })
     }
 
-    /// Returns `None` if the round must wait, because a move is under way for so long that directories may be elsewhere
-    /// than their rows say.
+    /// Returns `None` if the round must wait, because a move is under way for so long that directories may be
+    /// elsewhere than their rows say.
     pub async fn begin(
         context: &'a Context,
         share: Share,
@@ -121,8 +123,9 @@ impl<'a> Round<'a> {
         Ok((!collect::has_to_wait(&transactions, round.now, round.grace_ns)).then_some(round))
     }
 
-    /// Whether people have paused collection or cancelled the job, or the shares have changed. People may pause it because it
-    /// removes what they need, so this is asked before every step. A round that was stopped does not continue.
+    /// Whether people have paused collection or cancelled the job, or the shares have changed. People may
+    /// pause it because it removes what they need, so this is asked before every step. A round that was
+    /// stopped does not continue.
     pub fn is_stopped(&self) -> bool {
         let goes_on = match self.limit {
             Some(_) => self.context.collects() && self.context.works(),
@@ -183,7 +186,8 @@ impl<'a> Round<'a> {
         }
     }
 
-    /// Looks at directories of one host, and adds what is removed to `gone`. Returns whether the shards have refused none of them.
+    /// Looks at directories of one host, and adds what is removed to `gone`. Returns whether the shards have
+    /// refused none of them.
     ///
     /// # Errors
     /// A shard has not answered. Looks at other directories would fail, too.
@@ -236,11 +240,13 @@ impl<'a> Round<'a> {
         (directory, gone, left)
     }
 
-    /// Lets the shards forget former parents that keep nothing any more, and returns the rule for a directory whose places are known.
+    /// Lets the shards forget former parents that keep nothing any more, and returns the rule for a directory
+    /// whose places are known.
     async fn decide(&self, places: &mut Places, directory: InodeId) -> Result<Rule, ClientError> {
         let pins = self.keepers.pins();
         let upkeep = &self.context.upkeep;
-        // While a shard on a way does not answer, the former parents stay, and the entries are collected all the same.
+        // While a shard on a way does not answer, the former parents stay, and the entries are collected all
+        // the same.
         if places.has_former_parents(directory)
             && let Ok(ways) = self.keepers.ways(upkeep).await
         {

@@ -1,4 +1,5 @@
-//! One look of expiry at a directory: which of its files are due, the check of their place, and their deletion (JA-16).
+//! One look of expiry at a directory: which of its files are due, the check of their place, and their
+//! deletion (JA-16).
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -21,7 +22,8 @@ use super::{Round, expiry_of};
 use crate::aging::{Found, Look, WHOLE_INTERVALS, is_gone};
 use crate::context::PAGE;
 
-/// An older listing deletes nothing. An unlink does not notice that its file was touched, or that its directory was moved.
+/// An older listing deletes nothing. An unlink does not notice that its file was touched, or that its
+/// directory was moved.
 const LISTING_AGE_MAX: Duration = Duration::from_secs(10);
 /// Files that are asked at the same time whether they are open.
 const STATS_AT_ONCE: usize = 32;
@@ -77,12 +79,14 @@ impl Round<'_> {
         if self.deleted > deleted_before {
             self.prune(directory).await;
         }
-        // A listing shows all that decides, so a large directory needs no thorough looks between the whole walks.
+        // A listing shows all that decides, so a large directory needs no thorough looks between the whole
+        // walks.
         let interval = context.settings.tier_interval.saturating_mul(WHOLE_INTERVALS);
         Ok(look.end(agenda, BTreeSet::new(), interval))
     }
 
-    /// The entries that are due, each with the inode that its unlink must expect. Notes the others in the agenda.
+    /// The entries that are due, each with the inode that its unlink must expect. Notes the others in the
+    /// agenda.
     fn due_among(
         &self,
         entries: Vec<pb::Entry>,
@@ -102,7 +106,8 @@ impl Round<'_> {
         due
     }
 
-    /// Leaves the files that a program has open to a later round. A log may be quiet for long, and a database may write only its journal.
+    /// Leaves the files that a program has open to a later round. A log may be quiet for long, and a database
+    /// may write only its journal.
     async fn without_open(
         &self,
         due: Vec<(pb::Entry, InodeId)>,
@@ -146,7 +151,8 @@ impl Round<'_> {
             }
             let entry = self.context.upkeep.entry_of_directory(here).await?;
             let Some(DirectoryEntry { parent, name, since, .. }) = entry else { break };
-            // An upload ends as a whole, or its object would lack parts. A move removes its source, so its copy must stay whole.
+            // An upload ends as a whole, or its object would lack parts. A move removes its source, so its
+            // copy must stay whole.
             if name == UPLOADS || name.starts_with(MOVING.as_bytes()) {
                 return Ok(Standing::Spared);
             }
@@ -156,7 +162,8 @@ impl Round<'_> {
         Ok(Standing::Unknown)
     }
 
-    /// The source decides what such a copy has. A deletion there would stop the follower, and might take the last copy of a file.
+    /// The source decides what such a copy has. A deletion there would stop the follower, and might take the
+    /// last copy of a file.
     async fn is_followers_copy(&self, directory: InodeId) -> Result<bool, ClientError> {
         let key = self.context.client.names_in(directory, format!("inode {directory}"))?.key(FOLLOWER_KEY)?;
         Ok(key.get().await?.is_some())

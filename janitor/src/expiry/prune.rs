@@ -1,5 +1,5 @@
-//! A directory that the S3 gateway made for its keys goes with its last file, as after a deletion through S3. It stays if settings or
-//! permissions would end with it.
+//! A directory that the S3 gateway made for its keys goes with its last file, as after a deletion through S3.
+//! It stays if settings or permissions would end with it.
 
 use eggs_client::upkeep::DirectoryEntry;
 use eggs_client::{ClientError, Death, ListOptions, Metadata, Refusal, Replace};
@@ -54,7 +54,8 @@ impl Round<'_> {
             return Ok(None);
         }
         let died_at = self.context.upkeep.remove_directory(&entry).await?;
-        // A removal has no conditions on attributes, so the directory may have become an object after the look at it.
+        // A removal has no conditions on attributes, so the directory may have become an object after the
+        // look at it.
         if is_object(&client.stat_inode(directory).await?) {
             let DirectoryEntry { parent, name, since, .. } = entry;
             let death =

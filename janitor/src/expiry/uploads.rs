@@ -1,5 +1,5 @@
-//! `expire` on `.eggs-uploads` ends whole multipart uploads, by the time since they began. Only its own policy does: one that it inherits is
-//! meant for objects.
+//! `expire` on `.eggs-uploads` ends whole multipart uploads, by the time since they began. Only its own
+//! policy does: one that it inherits is meant for objects.
 
 use eggs_client::upkeep::DirectoryEntry;
 use eggs_client::{ClientError, Entry, ListOptions, Refusal};
@@ -52,7 +52,8 @@ impl Round<'_> {
         Ok(Record::read(&xattrs, upload.0, (0, 0)).key.unwrap_or_default())
     }
 
-    /// Removes the parts and then the directory, as the gateway does. A completion that has begun fails, or has borrowed the parts already.
+    /// Removes the parts and then the directory, as the gateway does. A completion that has begun fails, or
+    /// has borrowed the parts already.
     async fn end_upload(&mut self, uploads: InodeId, upload: Entry) -> Result<(), ClientError> {
         let context = self.context;
         let options = ListOptions { page: PAGE, ..ListOptions::default() };

@@ -1,6 +1,8 @@
-//! Keeps an image of the cluster's machines out of an export's bucket. Unlike a copy, an image has the same birthmarks.
+//! Keeps an image of the cluster's machines out of an export's bucket. Unlike a copy, an image has the same
+//! birthmarks.
 //!
-//! The bucket has the latest [reign](eggs_proto::reigns) in the marker of a directory, which programs do not take for a file.
+//! The bucket has the latest [reign](eggs_proto::reigns) in the marker of a directory, which programs do not
+//! take for a file.
 
 use eggs_cloud::{Bucket, ErrorKind, Metadata};
 use eggs_proto::names::EXPORT_OWNER;
@@ -10,8 +12,8 @@ use super::Unfinished;
 
 const REIGN: &str = "reign";
 
-/// Stores the last of `known` in the bucket, unless another cluster has been there. An export without an owner was just added or
-/// restored, and takes the bucket over.
+/// Stores the last of `known` in the bucket, unless another cluster has been there. An export without an
+/// owner was just added or restored, and takes the bucket over.
 pub(super) async fn mark(
     bucket: &Bucket,
     export: &pb::Export,

@@ -1,7 +1,7 @@
 //! Keeps two janitors from working on one export at a time (TI-5).
 //!
-//! A late upload of one janitor would replace a newer object of the other one, and no later round would notice. The watched map may be
-//! of any age, so a janitor that has exports asks the registry itself.
+//! A late upload of one janitor would replace a newer object of the other one, and no later round would
+//! notice. The watched map may be of any age, so a janitor that has exports asks the registry itself.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -65,7 +65,8 @@ impl<'a> Tenures<'a> {
         }
     }
 
-    /// Runs `work` once the janitor before has stopped, and drops it when the export is no longer known to be this janitor's.
+    /// Runs `work` once the janitor before has stopped, and drops it when the export is no longer known to be
+    /// this janitor's.
     pub async fn hold(&self, id: u64, work: impl Future<Output = ()>) {
         let mut first = self.confirmed.subscribe();
         let later = self.confirmed.subscribe();

@@ -1,7 +1,9 @@
-//! A janitor whose own spans are repaired helps the others, so that a slow one does not delay the end (JA-10).
+//! A janitor whose own spans are repaired helps the others, so that a slow one does not delay the end
+//! (JA-10).
 //!
-//! Nothing is handed over. The owner of a span and its deputy work from opposite ends of their lists. Where they meet, both may rebuild
-//! a block, and the shard takes the first one. Only the owner counts a span as left, or reports trouble with it.
+//! Nothing is handed over. The owner of a span and its deputy work from opposite ends of their lists. Where
+//! they meet, both may rebuild a block, and the shard takes the first one. Only the owner counts a span as
+//! left, or reports trouble with it.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -18,7 +20,8 @@ use super::{Round, disk_repairs};
 
 /// Janitors that are equally fast end within this time of each other, or have few spans.
 const AFTER_IDLE: Duration = Duration::from_secs(3);
-/// A janitor that is behind, or helps, searches again after this time, and spends at most a tenth of its time so.
+/// A janitor that is behind, or helps, searches again after this time, and spends at most a tenth of its time
+/// so.
 const RECOUNT_AFTER: Duration = Duration::from_secs(20);
 const RECOUNT_AFTER_SEARCHES: u32 = 10;
 
@@ -94,7 +97,8 @@ impl Round {
         self.progress.lock().tallies.values().map(|tally| tally.left).sum()
     }
 
-    /// Whether deputies have probably repaired spans that this round still counts, which would spoil the forecast.
+    /// Whether deputies have probably repaired spans that this round still counts, which would spoil the
+    /// forecast.
     pub(super) fn should_recount(&self, search_took: Duration) -> bool {
         let own = self.own_spans_left();
         let all = disk_repairs(&self.context.map.get()).map(spans_left).sum();

@@ -17,13 +17,15 @@ use crate::repair::span::Bad;
 
 /// How many files are asked for their spans at the same time.
 pub(crate) const FILES_IN_FLIGHT: usize = 16;
-/// Shards that are asked for their first page at the same time. While repair fills the links, each answer takes long.
+/// Shards that are asked for their first page at the same time. While repair fills the links, each answer
+/// takes long.
 const SHARDS_IN_FLIGHT: usize = 32;
-/// A span that has been in progress for this long is moved off a disk. Most are complete before that and need no
-/// attention.
+/// A span that has been in progress for this long is moved off a disk. Most are complete before that and need
+/// no attention.
 const IN_PROGRESS: Duration = Duration::from_secs(10);
-/// A block that was not written within this time after its span was placed is not expected any more. A living writer
-/// has it placed elsewhere earlier. If it arrives nevertheless, it is found when the disk is searched again.
+/// A block that was not written within this time after its span was placed is not expected any more. A living
+/// writer has it placed elsewhere earlier. If it arrives nevertheless, it is found when the disk is searched
+/// again.
 const WRITTEN_WITHIN: Duration = Duration::from_secs(150);
 
 /// What did not answer in a round. The round continues without it, and reports it at the end.
@@ -61,8 +63,8 @@ impl Unanswered {
     }
 }
 
-/// Goes through the files that have blocks on a disk, and calls `found` with each span of the janitor's share. Returns how many
-/// files have a span in progress there that must be awaited.
+/// Goes through the files that have blocks on a disk, and calls `found` with each span of the janitor's
+/// share. Returns how many files have a span in progress there that must be awaited.
 pub(crate) async fn on_disk(
     context: &Context,
     service: BlockServiceId,
@@ -102,7 +104,8 @@ async fn on_disk_of_shard(
     found: &mut impl FnMut(SpanKey, &Span),
 ) -> Result<u64, ClientError> {
     let mut waiting = 0;
-    // Between two pages, a span can join a file of an earlier one (SH-34). So a disk that seems empty is listed twice.
+    // Between two pages, a span can join a file of an earlier one (SH-34). So a disk that seems empty is
+    // listed twice.
     let mut is_repeated = page.more;
     loop {
         let next = page.files.last().filter(|_| page.more).map(|last| InodeId(last.file));
@@ -136,14 +139,16 @@ async fn on_disk_of_shard(
     Ok(waiting)
 }
 
-/// Whether the garbage of a disk must be erased before the disk is empty, because a backup may name it until then (BK-2).
+/// Whether the garbage of a disk must be erased before the disk is empty, because a backup may name it until
+/// then (BK-2).
 fn awaits_erasure(context: &Context, service: BlockServiceId) -> bool {
     let erases = |disk: &Disk| disk.presence() == Presence::Here && !disk.read_only;
     context.map.get().backup_settings.is_some() && context.disks().get(service).is_some_and(erases)
 }
 
-/// Finds the spans of a file in writing, or of one that its writer has left. They are moved like those of published
-/// files, and the writer notices nothing. Returns true if a span is in progress whose end must be awaited.
+/// Finds the spans of a file in writing, or of one that its writer has left. They are moved like those of
+/// published files, and the writer notices nothing. Returns true if a span is in progress whose end must be
+/// awaited.
 async fn is_waited_for(
     context: &Context,
     file: &pb::ServiceFile,
@@ -152,8 +157,8 @@ async fn is_waited_for(
 ) -> Result<bool, ClientError> {
     let id = InodeId(file.file);
     if file.deadline == 0 || !context.moves_in_writing() {
-        // Some replicas have an older version, which does not move blocks of such files. These files end with their
-        // deadlines.
+        // Some replicas have an older version, which does not move blocks of such files. These files end with
+        // their deadlines.
         return Ok(true);
     }
     let changed_at = Time(file.deadline.saturating_sub(EDEN_DEADLINE.as_nanos() as u64));
@@ -187,7 +192,8 @@ async fn check_written(context: &Context, span: &Span) -> Option<bool> {
     is_written(&context.upkeep.check_blocks(expect).await, blocks.data as usize)
 }
 
-/// Whether enough blocks of a span exist to rebuild the others. `None` if disks that do not answer may have them.
+/// Whether enough blocks of a span exist to rebuild the others. `None` if disks that do not answer may have
+/// them.
 fn is_written(verdicts: &[BlockVerdict], data: usize) -> Option<bool> {
     let count = |which: fn(&BlockVerdict) -> bool| verdicts.iter().filter(|verdict| which(verdict)).count();
     let right = count(|verdict| *verdict == BlockVerdict::Right);
@@ -259,7 +265,8 @@ pub(crate) async fn reported(
             }
         }
     }
-    // All blocks are checked together, so the disks work at the same time, and a silent one costs a single wait.
+    // All blocks are checked together, so the disks work at the same time, and a silent one costs a single
+    // wait.
     let verdicts = context.upkeep.check_blocks(expect).await;
     for ((file, span, report), mut verdict) in suspects.into_iter().zip(verdicts) {
         if matches!(verdict, BlockVerdict::Right) && disks.is_bucket(BlockServiceId(report.block_service)) {
@@ -279,7 +286,8 @@ pub(crate) async fn reported(
     result
 }
 
-/// Reads a reported object. One that stays corrupt is read again only now and then, since a cloud charges for it.
+/// Reads a reported object. One that stays corrupt is read again only now and then, since a cloud charges for
+/// it.
 async fn read_object(context: &Context, file: InodeId, span: &Span, object: u64) -> BlockVerdict {
     const AGAIN_AFTER: std::time::Duration = std::time::Duration::from_hours(6);
     context.corrupt_objects.lock().retain(|_, read_at| read_at.elapsed() < AGAIN_AFTER);
@@ -294,9 +302,9 @@ async fn read_object(context: &Context, file: InodeId, span: &Span, object: u64)
     verdict
 }
 
-/// Reports about blocks on disks that answer, by file. If a disk is gone and `empty`, all of its blocks are repaired and the
-/// reports can be forgotten. Until then they wait, because the disk may return, as do those of a disk that is away or not known here
-/// yet. Reports about a forgotten disk went with it.
+/// Reports about blocks on disks that answer, by file. If a disk is gone and `empty`, all of its blocks are
+/// repaired and the reports can be forgotten. Until then they wait, because the disk may return, as do those
+/// of a disk that is away or not known here yet. Reports about a forgotten disk went with it.
 fn to_look_at(
     disks: &Disks,
     empty: &BTreeSet<BlockServiceId>,

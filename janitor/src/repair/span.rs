@@ -1,4 +1,5 @@
-//! Repairs one span: places copies of blocks, reads or rebuilds the blocks, writes them, and swaps them in (JA-3).
+//! Repairs one span: places copies of blocks, reads or rebuilds the blocks, writes them, and swaps them in
+//! (JA-3).
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -17,14 +18,16 @@ use crate::claims::RecentClaims;
 use crate::context::Context;
 use crate::refit;
 
-/// How often a block is placed elsewhere after it could not be written. Then the span waits for the next round.
+/// How often a block is placed elsewhere after it could not be written. Then the span waits for the next
+/// round.
 const TRIES: usize = 3;
 /// How long to try to read a block that a repair needs, since hosts may restart.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// The same for a span that has lost too much. Its blocks are requested only once, since most cannot be read and there
-/// may be many such spans.
+/// The same for a span that has lost too much. Its blocks are requested only once, since most cannot be read
+/// and there may be many such spans.
 const LOST_TIMEOUT: Duration = Duration::from_secs(5);
-/// A host is slow if one block takes longer to reach it than this, and than all the blocks took from which it was rebuilt.
+/// A host is slow if one block takes longer to reach it than this, and than all the blocks took from which it
+/// was rebuilt.
 const SLOW_AFTER: Duration = Duration::from_secs(3);
 /// How often a long repair checks that it is still needed.
 const LOOK_EVERY: Duration = Duration::from_secs(3);
@@ -51,8 +54,8 @@ impl Fixed {
     }
 }
 
-/// Rebuilds lost blocks, and copies those that should move. Reads the span again, because it may have changed since it
-/// was found.
+/// Rebuilds lost blocks, and copies those that should move. Reads the span again, because it may have changed
+/// since it was found.
 pub(crate) async fn fix(
     context: &Context,
     key: SpanKey,
@@ -143,8 +146,8 @@ pub(crate) async fn relieve(
     replace(context, key, wanted).await
 }
 
-/// Moves blocks of the span to failure domains that have fewer of them, one after the other, until no move helps
-/// (JA-8). Also returns the span as it is then.
+/// Moves blocks of the span to failure domains that have fewer of them, one after the other, until no move
+/// helps (JA-8). Also returns the span as it is then.
 pub(crate) async fn spread(context: &Context, key: SpanKey, bad: &Bad) -> Result<(Fixed, Span), ClientError> {
     let mut all = Fixed::default();
     let mut last = Span::default();
@@ -199,8 +202,8 @@ async fn replace(
             cannot_be_read = false;
             continue;
         }
-        // Even a span that has lost too much is tried, because a disk that should not be read may still return its
-        // blocks. Blocks that can be read are moved even if the others cannot be rebuilt.
+        // Even a span that has lost too much is tried, because a disk that should not be read may still
+        // return its blocks. Blocks that can be read are moved even if the others cannot be rebuilt.
         let steps = need.steps(cannot_be_read);
         let Some(most) = steps.first().map(Vec::len) else {
             return Ok(Fixed { replaced, block_bytes: need.block_bytes, lost: cannot_be_read });
@@ -208,7 +211,8 @@ async fn replace(
         let charge = context.share().charge(need.block_bytes);
         context.repair.take(charge.saturating_mul(most as u64)).await;
         let began = Instant::now();
-        // Only lost blocks are in a hurry. Spreading brings them to the slow host later, if they belong there.
+        // Only lost blocks are in a hurry. Spreading brings them to the slow host later, if they belong
+        // there.
         let hurries = !need.rebuild.is_empty() && !lost;
         let slow = if hurries { context.upkeep.slow_disks(&span) } else { Vec::new() };
         let around = Box::pin(place_around(context, key.file, &span, &steps[0], &avoid, &slow)).await;
@@ -241,7 +245,8 @@ async fn replace(
             Ok(()) => {
                 context.garbage.notify_one();
                 replaced.extend(moved);
-                // If there was no room for the others, and there still is none, that is the result for the span.
+                // If there was no room for the others, and there still is none, that is the result for the
+                // span.
                 if all {
                     return Ok(Fixed { replaced, block_bytes: need.block_bytes, lost: cannot_be_read });
                 }
@@ -294,7 +299,8 @@ async fn has_changed(context: &Context, key: SpanKey, span: &Span) -> bool {
     now.is_ok_and(|now| now.is_none_or(|now| now.blocks != span.blocks))
 }
 
-/// A span that its disks have lost goes on with its copy in a bucket, and a bad copy is dropped. Returns the blocks that the span has lost so.
+/// A span that its disks have lost goes on with its copy in a bucket, and a bad copy is dropped. Returns the
+/// blocks that the span has lost so.
 async fn change_copy(
     context: &Context,
     file: InodeId,
@@ -329,8 +335,8 @@ enum Failed {
     Span(ClientError),
 }
 
-/// Whether too few blocks of a span can be read. `lost`: this was known already, so hosts that do not answer mean the
-/// same.
+/// Whether too few blocks of a span can be read. `lost`: this was known already, so hosts that do not answer
+/// mean the same.
 fn is_unreadable(error: &ClientError, lost: bool) -> bool {
     match error {
         // More blocks are damaged than were reported.
@@ -370,7 +376,8 @@ async fn place(
     Err(ClientError::Invalid("nothing was placed".to_owned()))
 }
 
-/// Places copies away from the disks of a slow host. `None`: there is no such host, or the span is safe only with it.
+/// Places copies away from the disks of a slow host. `None`: there is no such host, or the span is safe only
+/// with it.
 async fn place_around(
     context: &Context,
     file: InodeId,
@@ -408,8 +415,8 @@ fn blocks_of(span: &Span, indexes: &[u32]) -> Vec<(BlockServiceId, BlockId)> {
         .collect()
 }
 
-/// Writes one block after the other, so that a span never has more than one in memory, however many it has lost.
-/// `may_leave`: it gives up if a host is slow.
+/// Writes one block after the other, so that a span never has more than one in memory, however many it has
+/// lost. `may_leave`: it gives up if a host is slow.
 async fn write_all(
     context: &Context,
     file: InodeId,

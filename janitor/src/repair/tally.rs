@@ -18,7 +18,8 @@ pub(super) struct Tally {
     /// Spans that will be tried again, and why the last one failed.
     pub failed: u64,
     pub trouble: String,
-    /// The total of the round before, until this round has found everything. On a large disk that takes minutes.
+    /// The total of the round before, until this round has found everything. On a large disk that takes
+    /// minutes.
     bytes_expected: u64,
     /// Whether any round has searched the whole disk.
     pub was_counted: bool,

@@ -1,7 +1,7 @@
 //! Repair yields to users, unless a span has no block to spare (JA-18).
 //!
-//! Blocks are spread evenly, so any host shows whether users are busy. While they are, a janitor repairs one span at a time, and rests
-//! for as long after each.
+//! Blocks are spread evenly, so any host shows whether users are busy. While they are, a janitor repairs one
+//! span at a time, and rests for as long after each.
 
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
@@ -15,7 +15,8 @@ use crate::context::Context;
 
 /// A host's load is measured over this time.
 const SAMPLE: Duration = Duration::from_secs(1);
-/// Users count as busy for this many samples after one that has shown them, since a host may get nothing of one reader for a moment.
+/// Users count as busy for this many samples after one that has shown them, since a host may get nothing of
+/// one reader for a moment.
 const SAMPLES_KEPT: u32 = 4;
 /// A span that has taken longer has mostly waited for something.
 const REST_MAX: Duration = Duration::from_secs(10);

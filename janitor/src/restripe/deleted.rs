@@ -1,4 +1,5 @@
-//! A restripe rewrites no deleted version. Where no layout is set, it lets their spans follow the drives from now on.
+//! A restripe rewrites no deleted version. Where no layout is set, it lets their spans follow the drives from
+//! now on.
 
 use std::ops::ControlFlow;
 
@@ -11,7 +12,8 @@ use crate::claims::RecentClaims;
 use crate::context::Context;
 use crate::jobs;
 
-/// Does so for all that was deleted in a directory, and in its deleted subdirectories. Breaks if the job must stop.
+/// Does so for all that was deleted in a directory, and in its deleted subdirectories. Breaks if the job must
+/// stop.
 pub(super) async fn let_follow(
     context: &Context,
     claims: &RecentClaims,

@@ -1,6 +1,8 @@
-//! Restripes the versions that their writers have marked, so that a file that is changed all the time does not keep all its past alive.
+//! Restripes the versions that their writers have marked, so that a file that is changed all the time does
+//! not keep all its past alive.
 //!
-//! The rounds of `garbage` find the shards that have such versions, so an idle cluster gets no further requests.
+//! The rounds of `garbage` find the shards that have such versions, so an idle cluster gets no further
+//! requests.
 
 use eggs_client::{ClientError, Refusal};
 use eggs_janitor_core::marked::{Mark, worth_restriping};

@@ -29,7 +29,8 @@ pub(super) async fn store_again(
     rewrite(context, claims, &directory, file, None).await
 }
 
-/// As [`store_again`], for a file that must not stay as it is. A locked snapshot names no policies, so its file keeps the parity it has.
+/// As [`store_again`], for a file that must not stay as it is. A locked snapshot names no policies, so its
+/// file keeps the parity it has.
 pub(crate) async fn make_plain(
     context: &Context,
     claims: &RecentClaims,
@@ -94,7 +95,8 @@ pub(super) async fn rewrite(
     Ok(Outcome::Written(written))
 }
 
-/// For a file that has the layout of its directory: makes its spans fitted or exact, too. They stay exact if another place asks for that.
+/// For a file that has the layout of its directory: makes its spans fitted or exact, too. They stay exact if
+/// another place asks for that.
 pub(super) async fn follow_fit(
     context: &Context,
     claims: &RecentClaims,

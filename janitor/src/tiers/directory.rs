@@ -58,7 +58,8 @@ impl Round<'_> {
         Ok(look.end(agenda, unfinished, self.context.settings.tier_interval))
     }
 
-    /// Whether this janitor asks for the spans of a listed file now. All janitors follow hard links, to find the anchors.
+    /// Whether this janitor asks for the spans of a listed file now. All janitors follow hard links, to find
+    /// the anchors.
     fn examines(&self, entry: &Entry, glance: Option<&Glance>, tiers: &pb::Tiers) -> bool {
         if entry.target.is_link() {
             return true;

@@ -1,4 +1,5 @@
-//! Chooses the layout of a fitted span: its parity by the drives that are alive, and its width by those that have room (SH-32).
+//! Chooses the layout of a fitted span. The parity depends on the drives that are alive, and the width on the
+//! drives that have free space (SH-32).
 
 use std::collections::BTreeMap;
 
@@ -7,21 +8,23 @@ use crate::limits::{CELL_BYTES_MIN, DATA_BLOCKS_MAX};
 use crate::pb;
 use crate::policy::{DEFAULT_CELL_BYTES, DEFAULT_MIRROR_BYTES, DEFAULT_SPAN_BYTES, mirror_bytes_max};
 
-/// Stripes have this many data blocks if there are enough drives, or twice their parity if that is more.
+/// Number of data blocks in a stripe if there are enough drives. A stripe has twice its parity instead if
+/// that is more.
 const DATA_BLOCKS: u32 = 4;
 
 /// A span that needs a layout.
 #[derive(Debug, Clone, Copy)]
 pub struct Request<'a> {
     pub size: u32,
-    /// With [`pb::Fit::AnyClass`] this is only preferred.
+    /// The span's storage class. With [`pb::Fit::AnyClass`] this is only a preference.
     pub storage_class: u32,
     pub fitting: pb::Fitting,
-    /// Disks that count as full.
+    /// Disks to treat as full.
     pub avoid: &'a [u64],
-    /// So do those that are down to their reserve.
+    /// Whether disks that have only their reserve left are also treated as full.
     pub keeps_reserve: bool,
-    /// Slow drives are left out if that costs at most one block of the stripe, and does not make it a mirror.
+    /// Whether to skip slow drives, provided that this narrows the stripe by at most one block and does not
+    /// turn it into a mirror.
     pub spares_slow: bool,
 }
 
@@ -35,7 +38,7 @@ impl Request<'_> {
     }
 
     fn is_small(&self) -> bool {
-        // A refit keeps the stripe that it has chosen for a span from another class.
+        // A refit keeps the striped layout that it has chosen for a span from another storage class.
         let most = if self.fitting.data_min > 1 {
             DEFAULT_MIRROR_BYTES
         } else {
@@ -44,7 +47,8 @@ impl Request<'_> {
         self.size <= most
     }
 
-    /// With the padding of the usual cells, and two pages for what a disk stores beside the block.
+    /// Returns the disk space that one block needs, including the padding of default-sized cells, and two
+    /// pages for what a disk stores alongside the block.
     fn block_bytes(&self, data: u32) -> u64 {
         let bytes = self.size.div_ceil(data);
         let padding = (bytes.div_ceil(DEFAULT_CELL_BYTES) + 2) * CELL_BYTES_MIN;
@@ -52,7 +56,7 @@ impl Request<'_> {
     }
 }
 
-/// A layout, and where its blocks may go. Each needs a drive of its own.
+/// A layout, and the disks on which its blocks may be placed. Each block needs its own drive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Fitted {
     pub layout: pb::SpanLayout,
@@ -64,7 +68,7 @@ pub struct Fitted {
 /// Why no layout fits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Shortage {
-    /// Too few take blocks, whatever room they have.
+    /// Too few drives accept blocks, regardless of their free space.
     Drives {
         needed: u32,
         alive: u32,
@@ -84,13 +88,14 @@ impl pb::Fitting {
     }
 }
 
-/// Without parity, a stripe would only make a file depend on more drives.
+/// Returns the maximum number of data blocks for this parity. Without parity the maximum is 1, because
+/// striping would only make a file depend on more drives.
 pub(crate) fn data_max(parity: u32) -> u32 {
     if parity == 0 { 1 } else { parity.saturating_mul(2).clamp(DATA_BLOCKS, DATA_BLOCKS_MAX) }
 }
 
 impl Hardware {
-    /// The widest layout for which there is room.
+    /// Returns the widest layout for which there is enough free space.
     pub fn fit(&self, request: &Request<'_>) -> Result<Fitted, Shortage> {
         let protection = self.protection(request.pool(), request.fitting.parity_min);
         let takes = |disk: &Disk, bytes: u64| {
@@ -115,7 +120,8 @@ impl Hardware {
         Ok(quick.map_or(widest, |quick| Fitted { spares_slow: true, ..quick }))
     }
 
-    /// Returns the layouts that clients try first. They assume that every drive that is not written off is present and has free space.
+    /// Returns the layouts that clients try first. They assume that every drive that is not written off is
+    /// present and has free space.
     pub fn layouts(&self) -> pb::Layouts {
         let mut disks = BTreeMap::<u32, u32>::new();
         for disk in self.disks.iter().filter(|disk| !disk.is_written_off) {
@@ -151,7 +157,8 @@ impl Hardware {
         }
     }
 
-    /// `takes`: whether a disk takes a block of so many bytes.
+    /// Returns the widest layout with this protection. `takes` reports whether a disk accepts a block of the
+    /// given size.
     fn fit_on(
         &self,
         request: &Request<'_>,
@@ -176,11 +183,12 @@ impl Hardware {
         }
         let classes = if request.storage_class == FLASH { [FLASH, HDD] } else { [HDD, FLASH] };
         let mut apart = classes.into_iter().filter_map(|class| in_pool(Pool::Class(class), class));
-        // A class is not worth a mirror in the place of a stripe.
+        // Stay within one storage class only if that does not turn a stripe into a mirror.
         Some(apart.find(|apart| apart.layout.data >= anywhere.layout.data.min(2)).unwrap_or(anywhere))
     }
 
-    /// A span that is written while a domain is away must be narrow enough to be spread when that is back.
+    /// Returns the maximum number of data blocks in this pool. A span that is written while a failure domain
+    /// is offline must be narrow enough to be spread out when the domain returns.
     pub(super) fn data_max(&self, pool: Pool, parity: u32) -> u32 {
         let whole = Protection { parity, ..self.goal(pool) };
         let places = self.places(pool, whole.per_domain(), &|_| true) as u32;

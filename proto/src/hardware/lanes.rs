@@ -1,8 +1,10 @@
-//! Counts the room of unequal drives.
+//! Computes the usable capacity of drives of unequal size.
 //!
-//! A stripe takes one block from each of its *lanes*. Small drives follow each other in a lane. A drive that is larger than an even lane
-//! is a lane alone, since it cannot have two blocks of a stripe. A failure domain has as many lanes as it may have blocks. Stripes get
-//! narrower as lanes end, so the longest lanes hold the parity, and all others hold data.
+//! The drives are arranged in *lanes* (stripe columns), and a stripe puts one block in each lane. Small
+//! drives are concatenated within a lane. A drive that is larger than an even share forms a lane by itself,
+//! because it cannot hold two blocks of a stripe. A failure domain has one lane for each block that it may
+//! hold. Stripes get narrower as lanes fill up, so the longest lanes hold the parity and all other lanes hold
+//! data.
 
 use std::collections::BTreeSet;
 
@@ -10,32 +12,33 @@ use super::{Disk, FLASH, HDD, Hardware, Pool, Protection, Request, Shortage, dri
 use crate::limits::CLASS_CLOUD;
 use crate::{pb, policy};
 
-/// Classes stay apart while that leaves at most one part in this many of the room unused.
+/// Storage classes are kept separate as long as that leaves at most 1/`UNUSED_PARTS` of the capacity unused.
 const UNUSED_PARTS: u64 = 20;
 
-/// The room for large files, in bytes as they are read.
+/// The free space for large files, in logical bytes (excluding parity).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Storable {
     pub bytes: u64,
-    /// The same if the disks were empty.
+    /// The value that `bytes` would have if the disks were empty.
     pub capacity_bytes: u64,
-    /// That of the next span of full length.
+    /// The layout that the next full-length span would get.
     pub layout: Result<pb::SpanLayout, Shortage>,
 }
 
 impl Storable {
-    /// By the policies of `/`. `None`: large files go to a bucket.
+    /// Computes the free space under the policies of `/`. Returns `None` if large files go to a bucket.
     pub fn of_root(map: &pb::ClusterMapReply) -> Option<Storable> {
         Hardware::of(map).storable(&policy::of_root(map))
     }
 }
 
-/// What the next stripe must use, or room would be left over in the end.
+/// The drives and failure domains that the next stripe must use, so that no capacity is left unusable in the
+/// end.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Dues {
     pub drives: BTreeSet<u64>,
-    /// Some disk of a failure domain, and the number of blocks that the domain should get.
+    /// For each such failure domain, one of its disks and the number of blocks that the domain should get.
     pub domains: Vec<(u64, usize)>,
 }
 
@@ -44,7 +47,8 @@ pub(super) const AVAILABLE: Measure = |disk| disk.available_bytes;
 pub(super) const CAPACITY: Measure = |disk| disk.capacity_bytes;
 
 impl Hardware {
-    /// How much more can be stored by these [complete](policy::complete) policies. `None`: large files go to a bucket.
+    /// Computes how much more can be stored under these [complete](policy::complete) policies. Returns `None`
+    /// if large files go to a bucket.
     pub fn storable(&self, policies: &pb::Policies) -> Option<Storable> {
         let (size, usual) = policy::longest_span(policies)?;
         if usual.storage_class == u32::from(CLASS_CLOUD) {
@@ -60,7 +64,8 @@ impl Hardware {
         })
     }
 
-    /// An exact layout needs only a disk for each block, and ends with its shortest lane.
+    /// Computes the free space for an exact layout. Such a layout only needs one disk per block, and runs out
+    /// of space when its shortest lane is full.
     fn storable_as(&self, layout: pb::SpanLayout, size: u32) -> Storable {
         let disks = || usable(&self.disks, Pool::Class(layout.storage_class));
         let needed = layout.blocks();
@@ -80,7 +85,8 @@ impl Hardware {
         Storable { bytes: bytes(AVAILABLE), capacity_bytes: bytes(CAPACITY), layout: next }
     }
 
-    /// For a stripe of so many `blocks`, of which a failure domain may have `per_domain`.
+    /// Returns the required placements for a stripe of `blocks` blocks, of which one failure domain may hold
+    /// `per_domain`.
     pub fn dues(&self, pool: Pool, blocks: usize, per_domain: usize) -> Dues {
         let by_domain = self.lanes_by_domain(pool, per_domain.min(blocks), AVAILABLE);
         let even = shortest(&fold(by_domain.concat(), blocks)).max(1);
@@ -125,7 +131,8 @@ pub(super) fn room(drive: &[Disk], pool: Pool, measure: Measure) -> u64 {
     usable(drive, pool).map(measure).fold(0, u64::saturating_add)
 }
 
-/// Makes `count` lanes as even as they can be. The longest comes first.
+/// Distributes the given capacities over `count` lanes as evenly as possible. Returns the lane sizes, longest
+/// first.
 fn fold(mut rooms: Vec<u64>, count: usize) -> Vec<u64> {
     rooms.sort_unstable_by(|a, b| b.cmp(a));
     let mut left = rooms.iter().copied().fold(0, u64::saturating_add);

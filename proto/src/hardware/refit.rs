@@ -1,4 +1,5 @@
-//! Says when a fitted span should be coded again (JA-17). The janitor does that, and the registry waits for it, so both ask here.
+//! Decides when a fitted span should be re-encoded (JA-17). The janitor does the re-encoding and the registry
+//! waits for it, so both use this module.
 
 use super::fit::data_max;
 use super::{Fitted, Hardware, Pool, Protection, Request, default_losses};
@@ -10,33 +11,36 @@ impl pb::Shape {
         self.fit() != pb::Fit::Exact
     }
 
-    /// The disks that may have its blocks.
+    /// Returns the pool of disks that may hold the blocks of spans with this shape.
     pub fn pool(&self) -> Pool {
         Pool::of(self.fit(), self.storage_class)
     }
 
-    /// Whether shards list its files: they are likely to be spread or coded again. Stored rows depend on this.
+    /// Returns whether shards index the files with spans of this shape, because such spans are likely to be
+    /// spread or re-encoded. Stored rows depend on the result.
     pub fn is_listed(&self) -> bool {
         let is_narrow = self.parity < 2 || !self.is_small && self.data < data_max(self.parity);
         self.is_under_spread() || self.is_fitted() && is_narrow
     }
 
-    /// A size that its spans may have, and that needs next to no room.
+    /// Returns a valid size for spans of this shape that needs almost no free space.
     pub fn nominal_size(&self) -> u32 {
         mirror_bytes_max(self.storage_class) + u32::from(!self.is_small)
     }
 }
 
 impl Hardware {
-    /// Whether spans of this shape are fitted, and survive less than they should.
+    /// Returns whether spans of this shape are fitted and survive fewer failures than they should.
     pub fn is_weak(&self, shape: &pb::Shape) -> bool {
         shape.is_fitted() && !self.goal(shape.pool()).is_met_by(shape)
     }
 
-    /// A layout in which a fitted span of `size` bytes survives more, if there is room for one now.
+    /// Returns a layout in which a fitted span of `size` bytes survives more failures, if there is currently
+    /// free space for one.
     pub fn stronger(&self, shape: &pb::Shape, size: u32, parity_min: u32) -> Option<Fitted> {
         let fitted = self.at_least_as_strong(shape, size, parity_min)?;
-        // Without a stored target, a drive that is away may be one that was replaced, so it is no reason to store everything again.
+        // Without a stored target, an offline drive may have been replaced, so it does not justify
+        // re-encoding everything.
         let wanted = if self.targets.is_empty() {
             self.losses.unwrap_or(default_losses(self.drives_alive(shape.pool())))
         } else {
@@ -47,25 +51,27 @@ impl Hardware {
         (!worthwhile.is_met_by(shape)).then_some(fitted)
     }
 
-    /// One in which it survives as much, and takes less room.
+    /// Returns a layout in which a fitted span survives as many failures but uses less space.
     pub fn wider(&self, shape: &pb::Shape, size: u32, parity_min: u32) -> Option<Fitted> {
         let fitted = self.at_least_as_strong(shape, size, parity_min)?;
         let is_as_safe = fitted.protection.survives_domain || shape.spare_domains() == 0;
         (is_as_safe && fitted.layout.data > shape.data).then_some(fitted)
     }
 
-    /// Returns a layout with fewer blocks, for a fitted span that has no spare drive to rebuild a block on. The parity falls only if an
-    /// admin has left too few drives for it. Drives that are away, written off or full do not lower it.
+    /// Returns a layout with fewer blocks, for a fitted span that has no spare drive to rebuild a block on.
+    /// The parity is lowered only if an admin has left too few drives for it. Drives that are offline,
+    /// written off or full do not lower the parity.
     pub fn narrower(&self, shape: &pb::Shape, size: u32, parity_min: u32) -> Option<Fitted> {
         let drives = self.drives(shape.pool());
         let in_stripe = drives.saturating_sub(2).max(default_losses(drives));
         let kept = in_stripe.max(self.goal(shape.pool()).parity).min(shape.parity);
         let fitting = shape.is_fitted().then(|| pb::Fitting::new(shape.fit(), kept.max(parity_min)))?;
-        // A narrower stripe takes more room, which writers need too.
+        // A narrower stripe uses more space, so leave the reserve for writers.
         self.fit(&Request { keeps_reserve: true, ..Request::new(size, shape.storage_class, fitting) }).ok()
     }
 
-    /// Whether a failure domain is so large that spans of this shape must crowd there, or its room would be left over.
+    /// Returns whether a failure domain is so large that spans of this shape must put extra blocks there, or
+    /// its capacity would be left unused.
     pub fn needs_crowding(&self, shape: &pb::Shape) -> bool {
         if !shape.is_fitted() || self.is_weak(shape) {
             return false;
@@ -74,7 +80,7 @@ impl Hardware {
         let domains = self.places(shape.pool(), 1, &|disk| disk.is_alive).max(1);
         let per_domain = self.protection(shape.pool(), shape.parity).per_domain();
         let dues = self.dues(shape.pool(), blocks, per_domain).domains;
-        // In an even span, some domains have one block more than the others.
+        // Even in an evenly spread span, some domains have one block more than the rest.
         let even = blocks / domains;
         let with_more = blocks % domains;
         let above = |count: usize| dues.iter().filter(|&&(_, due)| due > count).count();

@@ -1,6 +1,7 @@
-//! The redundancy target of each pool, and how it changes when an admin adds drives or takes them away (ADR 0090).
+//! The redundancy target of each pool, and how it changes when an admin adds or removes drives (ADR 0090).
 //!
-//! The registry's replicas call these functions when they apply a command, so a change of their results needs a new level.
+//! The registry's replicas call these functions when they apply a command, so changing their results requires
+//! a new feature level.
 
 use std::collections::BTreeSet;
 
@@ -8,11 +9,13 @@ use super::lanes::{AVAILABLE, CAPACITY, Measure, room};
 use super::{DOMAINS_MIN, Disk, Hardware, Pool, default_losses, drives};
 use crate::pb;
 
-/// Two drives have about the same size if the smaller one has this many percent of the larger one.
+/// Two drives count as similar in size if the smaller has at least this percentage of the larger drive's
+/// capacity.
 const SIMILAR_PERCENT: u128 = 70;
-/// Capacities that differ by less than one part in this many count as equal, since file systems of equal drives differ a little.
+/// Capacities that differ by less than 1/`EQUAL_PARTS` count as equal, because the file systems on equal
+/// drives differ slightly.
 const EQUAL_PARTS: u64 = 100;
-/// The space that a disk would have without its blocks.
+/// Measures the free space that a disk would have without its blocks.
 const WITHOUT_BLOCKS: Measure = |disk| disk.available_bytes.saturating_add(disk.used_bytes);
 
 impl Pool {
@@ -26,7 +29,8 @@ impl Pool {
 }
 
 impl Hardware {
-    /// The number of drives that fitted spans should survive. There may be too few drives for that.
+    /// Returns the number of drive losses that fitted spans should survive. There may be too few drives to
+    /// achieve this.
     pub fn wanted_losses(&self, pool: Pool) -> u32 {
         self.losses.unwrap_or_else(|| self.target(pool).losses)
     }
@@ -41,19 +45,19 @@ impl Hardware {
         pb::PoolTarget { storage_class: pool.number(), losses, former_losses: losses, ignores_domains: false }
     }
 
-    /// The pools that have a disk or a stored target.
+    /// Returns the pools that have a disk or a stored target.
     fn pools(&self) -> BTreeSet<Pool> {
         let classes = self.disks.iter().map(|disk| disk.storage_class);
         let numbers = classes.chain(self.targets.iter().map(|target| target.storage_class));
         numbers.filter(|&number| number != 0).map(Pool::Class).chain([Pool::Mixed]).collect()
     }
 
-    /// The targets of a new cluster with these drives.
+    /// Returns the targets that a new cluster with these drives would get.
     pub fn default_targets(&self) -> Vec<pb::PoolTarget> {
         self.pools().into_iter().map(|pool| self.default_target(pool)).collect()
     }
 
-    /// The targets after an admin has drained or removed drives, or has put them back into use.
+    /// Returns the targets after an admin has drained or removed drives, or has put them back into use.
     pub fn targets_after_change(&self, before: &Hardware) -> Vec<pb::PoolTarget> {
         let target = |pool| {
             let old = before.target(pool);
@@ -68,7 +72,8 @@ impl Hardware {
         (&self.pools() | &before.pools()).into_iter().map(target).collect()
     }
 
-    /// The targets after the disks with these ids were added to the others. Drives count by their size, also if they are away.
+    /// Returns the targets after the disks in `added` have joined the cluster. Drives count by their size,
+    /// even if they are offline.
     pub fn targets_after_adding(&self, added: &BTreeSet<u64>) -> Vec<pb::PoolTarget> {
         let mut after = self.clone();
         after.disks.iter_mut().for_each(|disk| disk.is_alive = true);
@@ -87,7 +92,7 @@ impl Hardware {
         if self.drives(pool) == had && allowed >= old.losses {
             return old;
         }
-        // The directories of a single device have counted as drives until a second device came.
+        // While the cluster had a single device, its directories counted as separate drives.
         let kept = if had == 1 { u32::from(self.has_twin_of(before, pool)) } else { old.losses };
         let held = before.capacity(pool, old);
         let is_free = |target: &pb::PoolTarget| self.capacity(pool, *target) >= held - held / EQUAL_PARTS;
@@ -98,13 +103,14 @@ impl Hardware {
         let former = old.former_losses.min(allowed).max(kept);
         let choices = [target(former, false), target(former, least.ignores_domains), target(kept, false)];
         let chosen = choices.into_iter().find(is_free).unwrap_or(least);
-        // A former target that these drives allow, and that was too costly, must not come back by itself later.
+        // A former target that these drives allow, but that cost too much space, must not be restored
+        // automatically later.
         let is_declined = had > 1 && chosen.losses < former;
         let former_losses = if is_declined { chosen.losses } else { old.former_losses.max(chosen.losses) };
         pb::PoolTarget { former_losses, ..chosen }
     }
 
-    /// Whether one of the other drives has about the size of the only drive of `before`.
+    /// Returns whether another drive is about the same size as the only drive in `before`.
     fn has_twin_of(&self, before: &Hardware, pool: Pool) -> bool {
         let Some(first) = before.disks.iter().find(|disk| pool.has(disk.storage_class)) else { return false };
         let size = |drive: &[Disk]| u128::from(room(drive, pool, CAPACITY));
@@ -114,7 +120,7 @@ impl Hardware {
         others.into_iter().map(size).any(|other| own.min(other) * 100 >= own.max(other) * SIMILAR_PERCENT)
     }
 
-    /// The bytes of large files that the empty drives would hold with this target.
+    /// Returns how many bytes of large files the empty drives would hold with this target.
     fn capacity(&self, pool: Pool, target: pb::PoolTarget) -> u64 {
         let hardware = Hardware { targets: vec![target], ..self.clone() };
         hardware.data_bytes(pool, hardware.goal(pool), CAPACITY)
@@ -128,12 +134,13 @@ impl Hardware {
         Hardware { losses, ..self.clone() }.with_targets(targets)
     }
 
-    /// The bytes of large files that fit now.
+    /// Returns how many more bytes of large files fit now.
     pub fn free_bytes(&self, pool: Pool) -> u64 {
         self.data_bytes(pool, self.protection(pool, 0), AVAILABLE)
     }
 
-    /// An estimate of the bytes of large files that fit once all files are stored on the drives of `other`, and meet its target.
+    /// Estimates how many more bytes of large files will fit once all files are stored on the drives of
+    /// `other` and meet its target.
     pub fn free_bytes_with(&self, other: &Hardware, pool: Pool) -> u64 {
         let empty =
             |hardware: &Hardware| hardware.data_bytes(pool, hardware.protection(pool, 0), WITHOUT_BLOCKS);
@@ -149,7 +156,7 @@ mod tests {
 
     const GIB: u64 = 1 << 30;
 
-    /// A cluster whose drives are each given by a host and a size in GiB.
+    /// A test cluster in which each drive is specified by a host and a size in GiB.
     struct Cluster {
         disks: Vec<pb::BlockServiceInfo>,
         targets: Vec<pb::PoolTarget>,

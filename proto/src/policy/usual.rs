@@ -1,12 +1,13 @@
-//! Completes policies with the layouts that are usual on a cluster's drives, and remembers that nobody has set those (ADR 0084).
+//! Completes policies with the layouts that are usual on a cluster's drives, and remembers that nobody has
+//! set those (ADR 0084).
 
 use super::{DEFAULT_MIRROR_BYTES, defaults, inherit};
 use crate::limits::{BLOCK_BYTES_MAX, PARITY_BLOCKS_MAX};
 use crate::pb::{self, BlockPolicy, BlockRule, Policies, SpanPolicy};
 use crate::{credit, flags, totals};
 
-/// Gives every unset policy its default. `layouts` is from the map, which has none below level 5. Policies that were completed before
-/// get today's defaults.
+/// Gives every unset policy its default. `layouts` is from the map, which has none below level 5. Policies
+/// that were completed before get today's defaults.
 #[must_use]
 pub fn complete(mut policies: Policies, layouts: Option<&pb::Layouts>) -> Policies {
     let Some(layouts) = layouts else { return inherit(policies, &defaults()) };
@@ -39,7 +40,8 @@ pub fn hold_parity(policies: &mut Policies) {
     }
 }
 
-/// The size of the spans of large files, and their usual layout, by complete policies. `None` if these are not valid.
+/// The size of the spans of large files, and their usual layout, by complete policies. `None` if these are
+/// not valid.
 pub fn longest_span(policies: &Policies) -> Option<(u32, pb::SpanLayout)> {
     super::validate(policies).ok()?;
     let &pb::SpanRule { max_size, data, parity } = policies.span.as_ref()?.rules.last()?;
@@ -98,7 +100,8 @@ impl pb::Layouts {
         span
     }
 
-    /// The default of `block` beside this policy `span`. An exact layout gets a class that has enough disks for it.
+    /// The default of `block` beside this policy `span`. An exact layout gets a class that has enough disks
+    /// for it.
     fn block(&self, span: Option<&SpanPolicy>) -> BlockPolicy {
         let Some(pb::UsualLayouts { small: Some(small), large: Some(large), .. }) = self.any_class else {
             return defaults().block.unwrap_or_default();

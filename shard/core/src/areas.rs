@@ -1,6 +1,7 @@
 //! The lists of areas in the rows of inodes (AR-1, ADR 0055).
 //!
-//! A new inode gets the list of its directory, and gets other names only in directories with the same list. So it never leaves an area.
+//! A new inode gets the list of its directory, and gets other names only in directories with the same list.
+//! So it never leaves an area.
 
 use eggs_machine::{Table, TableError};
 use eggs_proto::{InodeId, ShardError, pb};
@@ -17,7 +18,8 @@ pub(crate) fn of(view: &dyn Table, inode: InodeId) -> Result<Option<Vec<u64>>, T
     })
 }
 
-/// Refuses to go from one list of areas to another one. A step compares its directory with what the coordinator has read.
+/// Refuses to go from one list of areas to another one. A step compares its directory with what the
+/// coordinator has read.
 pub(crate) fn check_same(from: &[u64], to: &[u64]) -> Result<(), Stop> {
     if from == to { Ok(()) } else { Err(ShardError::OtherArea.into()) }
 }

@@ -1,7 +1,7 @@
 //! The reverse index: how many blocks of the spans of a file each block service has (the B table, SH-8).
 //!
-//! Blocks that are only in an eden file's row are not in it: those of a span in progress, and replaced ones. Deferred objects
-//! are, because no search reads their rows.
+//! Blocks that are only in an eden file's row are not in it: those of a span in progress, and replaced ones.
+//! Deferred objects are, because no search reads their rows.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,8 @@
-//! fsck of a shard: the invariants LN-1 to LN-3, SH-1 to SH-10, SH-19, SH-20, SH-22 to SH-24, SH-28, SH-29 and TO-1, row by row.
+//! fsck of a shard: the invariants LN-1 to LN-3, SH-1 to SH-10, SH-19, SH-20, SH-22 to SH-24, SH-28, SH-29
+//! and TO-1, row by row.
 //!
-//! Every row is checked by itself and against the rows it names, on one view of the state, so the
-//! pages of a check may be seconds apart on a shard that serves.
+//! Every row is checked by itself and against the rows it names, on one view of the state, so the pages of a
+//! check may be seconds apart on a shard that serves.
 
 mod leases;
 mod links;
@@ -337,7 +338,8 @@ impl<'a> Checker<'a> {
             }
             Some(_) => {}
         }
-        // One that a transaction has locked may have led elsewhere since, where its target died and was purged.
+        // One that a transaction has locked may have led elsewhere since, where its target died and was
+        // purged.
         if row.transaction == 0 {
             self.target(&what, InodeId(row.target))?;
         }

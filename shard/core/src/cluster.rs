@@ -1,5 +1,5 @@
-//! The cluster as the leader of a shard knows it: where new blocks can go, the keys that certificates and proofs are made
-//! with, and how much the other shards have.
+//! The cluster as the leader of a shard knows it: where new blocks can go, the keys that certificates and
+//! proofs are made with, and how much the other shards have.
 
 use std::collections::BTreeMap;
 
@@ -133,8 +133,8 @@ impl Cluster {
         !self.services.is_empty()
     }
 
-    /// Whether the service is gone for good, or about to be, with all its blocks. One that is not known here may be newer than
-    /// this map: that it is not, the janitor has made sure.
+    /// Whether the service is gone for good, or about to be, with all its blocks. One that is not known here
+    /// may be newer than this map: that it is not, the janitor has made sure.
     pub(crate) fn is_gone(&self, service: BlockServiceId) -> bool {
         self.services.get(&service.0).is_none_or(|service| service.gone)
     }

@@ -133,7 +133,8 @@ impl<'c, 't> Context<'c, 't> {
         self.meta.level >= LEVEL_PAST
     }
 
-    /// Whether the past can do without an edge that dies now: this very command has published its file, so no reader has seen it.
+    /// Whether the past can do without an edge that dies now: this very command has published its file, so no
+    /// reader has seen it.
     pub fn is_unseen(&self, edge: &pb::EdgeRow) -> bool {
         self.meta.level >= LEVEL_PLACEHOLDERS && edge.created_at >= self.began.0 && edge.came_from.is_none()
     }
@@ -242,8 +243,8 @@ impl<'c, 't> Context<'c, 't> {
         self.put(schema::directory_key(id), &row)
     }
 
-    /// As [`Context::touch`], after `file` got a name that `replaced` had. If that was the version before, people see a file that was saved
-    /// where it is, which does not change the times of its directory.
+    /// As [`Context::touch`], after `file` got a name that `replaced` had. If that was the version before,
+    /// people see a file that was saved where it is, which does not change the times of its directory.
     pub fn touch_for(
         &mut self,
         (id, mut row): (InodeId, pb::DirectoryRow),
@@ -260,7 +261,8 @@ impl<'c, 't> Context<'c, 't> {
         Ok(())
     }
 
-    /// The first entry that dies in a directory calls the collector. Returns whether that has changed the row.
+    /// The first entry that dies in a directory calls the collector. Returns whether that has changed the
+    /// row.
     pub fn call_collector(&mut self, id: InodeId, row: &mut pb::DirectoryRow) -> Result<bool, TableError> {
         let calls = std::mem::take(&mut self.has_buried) && row.visit == 0;
         if calls {

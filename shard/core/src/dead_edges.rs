@@ -1,5 +1,5 @@
-//! Dead edges after their death: undeleted and locked. With [`crate::edges`], [`crate::removal`] and [`crate::versions`] the only
-//! code that changes the X table.
+//! Dead edges after their death: undeleted and locked. With [`crate::edges`], [`crate::removal`] and
+//! [`crate::versions`] the only code that changes the X table.
 
 use eggs_machine::TableError;
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, TransactionId, pb};

@@ -1,6 +1,7 @@
 //! Hides the former names of what left a directory before the grant (AR-6, ADR 0077).
 //!
-//! Such a read gets a table without those rows. Filtering its answer would not do, because a page also names the row where it has stopped.
+//! Such a read gets a table without those rows. Filtering its answer would not do, because a page also names
+//! the row where it has stopped.
 
 use std::cell::{Cell, OnceCell};
 

@@ -21,7 +21,8 @@ impl Context<'_, '_> {
         Ok((file, of_writer(&*self.tx, file, cookie, self.time)?))
     }
 
-    /// As [`Context::eden`], and it is to become a file: it holds neither copies of blocks nor reserved places.
+    /// As [`Context::eden`], and it is to become a file: it holds neither copies of blocks nor reserved
+    /// places.
     pub fn writing(&self, file: u64, cookie: u64) -> Result<(InodeId, pb::EdenRow), Stop> {
         let (file, row) = self.eden(file, cookie)?;
         if row.replacement.is_some() {
@@ -104,8 +105,8 @@ impl Context<'_, '_> {
         let Some(certify) = certify else { return Ok(None) };
         let bad = || ShardError::BadSpan.with(format_args!("certified span at {}", certify.offset));
         let Some(pending) = row.pending.take() else {
-            // A span without blocks was appended as it came, so its certification says nothing new. From level 3 on, a span with
-            // blocks may have been certified early.
+            // A span without blocks was appended as it came, so its certification says nothing new. From
+            // level 3 on, a span with blocks may have been certified early.
             let may_repeat = self.meta().level >= LEVEL_PLACEHOLDERS;
             let last: Option<pb::Span> = match row.size.checked_sub(1) {
                 None => None,
@@ -155,8 +156,8 @@ pub(crate) fn check_place(new: &pb::NewSpan, size: u64, services: &[u64]) -> Res
     check_services(needed, services)
 }
 
-/// Refuses when the leader has not verified the proofs of exactly these blocks (SH-14). Those that were moved were proven then;
-/// `proven` may have the blocks they were before.
+/// Refuses when the leader has not verified the proofs of exactly these blocks (SH-14). Those that were moved
+/// were proven then; `proven` may have the blocks they were before.
 pub(crate) fn check_proven(blocks: &[pb::Block], proven: &[u64], moved: &[u32]) -> Result<(), pb::Error> {
     let is_proven = |(index, (block, proven)): (u32, (&pb::Block, &u64))| {
         block.block == *proven || moved.contains(&index)

@@ -1,6 +1,8 @@
-//! Living and dead edges: with [`crate::dead_edges`], [`crate::removal`] and [`crate::versions`] the only code that changes the L and X tables.
+//! Living and dead edges: with [`crate::dead_edges`], [`crate::removal`] and [`crate::versions`] the only
+//! code that changes the L and X tables.
 //!
-//! A placeholder is a living edge that the past never has (SH-23): no instant shows it, and it leaves no dead edge.
+//! A placeholder is a living edge that the past never has (SH-23): no instant shows it, and it leaves no dead
+//! edge.
 
 use bytes::Bytes;
 use eggs_machine::{Table, TableError};
@@ -69,7 +71,8 @@ impl Context<'_, '_> {
         Ok(Some(old))
     }
 
-    /// Links `target` now; `old`, what had the name, dies now. `came_from`: the name that the target had before.
+    /// Links `target` now; `old`, what had the name, dies now. `came_from`: the name that the target had
+    /// before.
     pub fn link(
         &mut self,
         directory: InodeId,
@@ -139,8 +142,8 @@ impl Context<'_, '_> {
         self.has_past().then(other)
     }
 
-    /// The name leads to `target` instead as of an instant, at which `old` dies. Its inode lives on under the `other` name, where
-    /// the target was.
+    /// The name leads to `target` instead as of an instant, at which `old` dies. Its inode lives on under the
+    /// `other` name, where the target was.
     pub fn exchange(
         &mut self,
         directory: InodeId,
@@ -167,8 +170,8 @@ impl Context<'_, '_> {
         self.give(directory, name, row)
     }
 
-    /// Locks a living edge for `transaction`, or unlocks it for 0. A move is answered while its old name is still locked, so a locked
-    /// entry is not counted.
+    /// Locks a living edge for `transaction`, or unlocks it for 0. A move is answered while its old name is
+    /// still locked, so a locked entry is not counted.
     pub fn lock_edge(
         &mut self,
         directory: InodeId,
@@ -208,7 +211,8 @@ impl Context<'_, '_> {
         if owned {
             self.mark_link(InodeId(old.target), false, died_at)?;
         }
-        // The target stays in these areas, so the marking of another one does not hide the entry from their users (AR-6).
+        // The target stays in these areas, so the marking of another one does not hide the entry from their
+        // users (AR-6).
         let target_areas = if !owned && InodeId(old.target).shard() != self.shard && self.checks_areas() {
             crate::areas::of(&*self.tx, directory)?.unwrap_or_default()
         } else {
@@ -246,7 +250,8 @@ impl Context<'_, '_> {
         self.add_dead_edge(Death { directory, name, died_at: self.time }, &row, end)
     }
 
-    /// Moves the living edge to the dead map: now, or as of an instant since which nobody could read it as living.
+    /// Moves the living edge to the dead map: now, or as of an instant since which nobody could read it as
+    /// living.
     pub fn unlink(
         &mut self,
         directory: InodeId,
@@ -295,7 +300,8 @@ pub(crate) struct Seen {
     pub died_at: Time,
     /// Not 0: a move that may have taken it away by that instant.
     pub locked_by: u64,
-    /// It is a placeholder, and the instant is of the past: it counts only if the transaction that locks it has exchanged it.
+    /// It is a placeholder, and the instant is of the past: it counts only if the transaction that locks it
+    /// has exchanged it.
     pub is_hidden: bool,
     /// Only now has it: its changes leave no past.
     pub version: Option<pb::VersionState>,

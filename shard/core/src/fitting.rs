@@ -1,4 +1,5 @@
-//! Asks the model of the hardware how a fitted span is stored now, and turns its answer into what placement needs (SH-32).
+//! Asks the model of the hardware how a fitted span is stored now, and turns its answer into what placement
+//! needs (SH-32).
 
 use eggs_proto::hardware::{Fitted, Pool, Protection, Request, SLOW_SHARE, Shortage};
 use eggs_proto::limits::{CLASS_CLOUD, PARITY_BLOCKS_MAX};
@@ -9,7 +10,8 @@ use eggs_proto::{ServiceError, ShardError, pb};
 use crate::cluster::Cluster;
 use crate::placement::{self, Wanted};
 
-/// The request for a span with this CRC. The CRC stands in for chance, so that a span that is sent again gets the same answer.
+/// The request for a span with this CRC. The CRC stands in for chance, so that a span that is sent again gets
+/// the same answer.
 pub(crate) fn request(
     size: u32,
     crc: u32,

@@ -4,8 +4,9 @@ use eggs_proto::{ServiceError, ShardError, ShardId, pb};
 
 use crate::cluster::Cluster;
 
-/// Checks that there is room for what a write adds. `is_full_here`: the disk of this replica is almost full, which the map may not
-/// say yet. Writes that are `authorized` finish transactions and give space back, so they always pass.
+/// Checks that there is room for what a write adds. `is_full_here`: the disk of this replica is almost full,
+/// which the map may not say yet. Writes that are `authorized` finish transactions and give space back, so
+/// they always pass.
 ///
 /// The caller must look for a repetition first, so that a write that was applied gets its first answer.
 ///

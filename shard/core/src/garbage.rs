@@ -1,11 +1,13 @@
 //! Blocks and loans that nobody needs any more: those of expired eden files.
 //!
-//! What an expired eden file lists never becomes part of a file again, and ids of blocks are used once: leave to erase them
-//! stays right however old it is (SH-17). A block is listed until its erasure is proven. Of a span some of whose blocks are
-//! erased the others stay where they are; the span goes with the last of them, the file with its last span.
+//! What an expired eden file lists never becomes part of a file again, and ids of blocks are used once: leave
+//! to erase them stays right however old it is (SH-17). A block is listed until its erasure is proven. Of a
+//! span some of whose blocks are erased the others stay where they are; the span goes with the last of them,
+//! the file with its last span.
 //!
-//! A file whose first spans have no blocks is listed with a block of id 0 on the service of id 0, which no cluster has: to
-//! forget that is to let go of those spans, and of its pieces. While it has loans, these stand for it instead.
+//! A file whose first spans have no blocks is listed with a block of id 0 on the service of id 0, which no
+//! cluster has: to forget that is to let go of those spans, and of its pieces. While it has loans, these
+//! stand for it instead.
 //!
 //! Blocks may have to wait for backups ([`crate::horizon`]). Loans never do.
 
@@ -23,7 +25,8 @@ use crate::read::page_limit;
 use crate::schema::{self, Key, ShardTable};
 use crate::{block_index, eden, loans};
 
-/// Spans one page of garbage is of, and one command to forget looks at: the forgotten blocks of a page are found by it.
+/// Spans one page of garbage is of, and one command to forget looks at: the forgotten blocks of a page are
+/// found by it.
 pub(crate) const SPANS_MAX: usize = 4096;
 /// Rows that one page looks at, if the janitor sends a horizon. All of them may wait.
 const ROWS_MAX: usize = 4096;
@@ -51,7 +54,8 @@ pub(crate) fn list(
     let limit = page_limit(op.limit);
     let mut reply = pb::ListGarbageReply::default();
     let mut spans = SPANS_MAX;
-    // Janitors that send no horizon go on after the last file that is listed, so their pages cannot end anywhere.
+    // Janitors that send no horizon go on after the last file that is listed, so their pages cannot end
+    // anywhere.
     let mut rows = if op.horizon.is_some() { ROWS_MAX } else { usize::MAX };
     let mut looked_at = 0;
     let meta = read_meta(view)?;
@@ -105,7 +109,8 @@ pub(crate) fn list(
     Ok(reply)
 }
 
-/// Lists the blocks that are in buckets on no block service, so that the janitor has them deferred and not erased.
+/// Lists the blocks that are in buckets on no block service, so that the janitor has them deferred and not
+/// erased.
 fn deferring_objects(mut blocks: Vec<pb::GarbageBlock>, cluster: &Cluster) -> Vec<pb::GarbageBlock> {
     for block in &mut blocks {
         if cluster.is_bucket(BlockServiceId(block.block_service)) {
@@ -146,8 +151,8 @@ fn of_file(
 }
 
 impl Context<'_, '_> {
-    /// Takes blocks and loans off the lists of a file; of what lives, or has a writer, nothing is forgotten. Returns the blocks
-    /// that were not erased, and must be deferred.
+    /// Takes blocks and loans off the lists of a file; of what lives, or has a writer, nothing is forgotten.
+    /// Returns the blocks that were not erased, and must be deferred.
     pub fn forget(
         &mut self,
         file: InodeId,

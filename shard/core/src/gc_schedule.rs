@@ -1,7 +1,7 @@
 //! Which directories the collector is to look at, and when: the G table.
 //!
-//! A directory with dead entries has one row there, under the instant in `DirectoryRow.visit`. The first death writes it, further
-//! deaths write nothing. So what is due is found without a look at any entry.
+//! A directory with dead entries has one row there, under the instant in `DirectoryRow.visit`. The first
+//! death writes it, further deaths write nothing. So what is due is found without a look at any entry.
 
 use eggs_machine::table::{after, scan};
 use eggs_machine::{ByRef, Table, TableError};
@@ -13,7 +13,8 @@ use crate::read::page_limit;
 use crate::schema::{self, Key};
 
 impl Context<'_, '_> {
-    /// The collector looks at the directory once the grace has passed since `at` (0: not at all). The caller writes the row.
+    /// The collector looks at the directory once the grace has passed since `at` (0: not at all). The caller
+    /// writes the row.
     pub fn plan_visit(
         &mut self,
         directory: InodeId,
@@ -50,7 +51,8 @@ impl Context<'_, '_> {
     }
 }
 
-/// The directories to look at of all shards that `views` has in the janitor's share, those that wait longest first.
+/// The directories to look at of all shards that `views` has in the janitor's share, those that wait longest
+/// first.
 ///
 /// # Errors
 /// The state cannot be read.

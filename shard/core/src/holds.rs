@@ -96,8 +96,8 @@ fn to_recall(
     Ok(holder(view, &row)?.filter(is_new).map(|lease| (row, lease)))
 }
 
-/// Refuses to renew a lease whose holder is late with a release (HO-6). It may release and ask again until the
-/// lease ends. The leader decides this and logs the refusal, so it holds at every level.
+/// Refuses to renew a lease whose holder is late with a release (HO-6). It may release and ask again until
+/// the lease ends. The leader decides this and logs the refusal, so it holds at every level.
 pub(crate) fn check_renewal(view: &dyn Table, lease: u64, now: Time) -> Result<(), Stop> {
     let row: Option<pb::LeaseRow> = schema::get(view, &schema::lease_key(lease))?;
     for directory in row.unwrap_or_default().recalled {

@@ -1,11 +1,12 @@
 //! Garbage waits until no promised backup names it (BK-2).
 //!
-//! An expired file says when it has expired, and the janitor sends the *horizon* up to which garbage may be erased. For disks that is
-//! seconds old, so a listing just passes over the rows that wait.
+//! An expired file says when it has expired, and the janitor sends the *horizon* up to which garbage may be
+//! erased. For disks that is seconds old, so a listing just passes over the rows that wait.
 //!
-//! The horizon of buckets is a week old. So an object that waits only for that is *deferred*: it is listed on the block service 0, and to
-//! forget it there moves it to a new expired row. Such rows have the ids of symlinks, which no other eden file has. They come after all
-//! others, in the order of their times, so a listing stops at the first one that waits, and the search for writers reads none.
+//! The horizon of buckets is a week old. So an object that waits only for that is *deferred*: it is listed on
+//! the block service 0, and to forget it there moves it to a new expired row. Such rows have the ids of
+//! symlinks, which no other eden file has. They come after all others, in the order of their times, so a
+//! listing stops at the first one that waits, and the search for writers reads none.
 
 use eggs_machine::TableError;
 use eggs_proto::limits::LEVEL_NEEDS;
@@ -27,8 +28,8 @@ pub(crate) enum Waiting {
 }
 
 impl Waiting {
-    /// A file that has expired below level 4 has no time. Backups begin with the cluster's level, which a shard gets later, so it waits
-    /// for a backup that has that change.
+    /// A file that has expired below level 4 has no time. Backups begin with the cluster's level, which a
+    /// shard gets later, so it waits for a backup that has that change.
     pub fn of(row: &pb::EdenRow, meta: &pb::ShardMetaRow, horizon: Option<pb::GarbageHorizon>) -> Waiting {
         let expired_by =
             if meta.level < LEVEL_NEEDS { u64::MAX } else { row.expired_at.max(meta.expiries_since) };
@@ -56,7 +57,8 @@ impl Context<'_, '_> {
         self.meta().level >= LEVEL_NEEDS
     }
 
-    /// Stores a file whose blocks become garbage now. Nothing else makes an expired row, and none gets more garbage later.
+    /// Stores a file whose blocks become garbage now. Nothing else makes an expired row, and none gets more
+    /// garbage later.
     pub fn put_expired(&mut self, file: InodeId, row: pb::EdenRow) -> Result<(), TableError> {
         let expired_at = if self.has_horizon() { self.time.0 } else { 0 };
         self.put(schema::eden_key(file), &pb::EdenRow { expired: true, expired_at, ..row })

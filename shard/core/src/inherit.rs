@@ -1,7 +1,7 @@
 //! What a new file takes over from the one that it replaces, in the step that publishes it (ADR 0059).
 //!
-//! The writer has looked at that file before. But a `chmod` may have come since, and mounts of 0.3.0 do not know the rules. A file of
-//! another shard cannot be read here, so the writer's attributes stay then.
+//! The writer has looked at that file before. But a `chmod` may have come since, and mounts of 0.3.0 do not
+//! know the rules. A file of another shard cannot be read here, so the writer's attributes stay then.
 
 use eggs_machine::TableError;
 use eggs_proto::limits::LEVEL_NEEDS;

@@ -1,4 +1,5 @@
-//! What the files of a shard consist of, for a program that has the whole table at hand: a restore, and the drill of a backup.
+//! What the files of a shard consist of, for a program that has the whole table at hand: a restore, and the
+//! drill of a backup.
 
 use eggs_machine::table::{prefix_end, scan};
 use eggs_machine::{Table, TableError};
@@ -38,7 +39,8 @@ pub fn borrowers<E: From<TableError>>(
     })
 }
 
-/// Calls `each` for every file, of whatever shard, that has a living name here. A file with hard links comes once, from its anchor.
+/// Calls `each` for every file, of whatever shard, that has a living name here. A file with hard links comes
+/// once, from its anchor.
 ///
 /// # Errors
 /// As [`spans`].

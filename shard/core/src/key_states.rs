@@ -1,4 +1,5 @@
-//! What entries record so that versions stay at their keys (SH-33, ADR 0080). Below level 5 they record nothing.
+//! What entries record so that versions stay at their keys (SH-33, ADR 0080). Below level 5 they record
+//! nothing.
 
 use eggs_machine::{Table as _, TableError};
 use eggs_proto::limits::{BATCH_OPS_MAX, LEVEL_DRIVES};
@@ -8,7 +9,8 @@ use crate::context::Context;
 use crate::dead_edges::Death;
 use crate::{schema, versions};
 
-/// Bounds the size of a row. Neighbouring versions merge, so only a hard link with scattered drops gets near it.
+/// Bounds the size of a row. Neighbouring versions merge, so only a hard link with scattered drops gets near
+/// it.
 const DROPPED_MAX: usize = 1024;
 
 impl Context<'_, '_> {
@@ -52,7 +54,8 @@ impl Context<'_, '_> {
         }
     }
 
-    /// A delete marker takes the place of what the same command has unlinked. The operations of a command are a nanosecond apart.
+    /// A delete marker takes the place of what the same command has unlinked. The operations of a command are
+    /// a nanosecond apart.
     pub fn close_gap(&mut self, directory: InodeId, key: &[u8]) -> Result<(), TableError> {
         let began = Time(self.time.0.saturating_sub(BATCH_OPS_MAX as u64));
         for name in versions::names_of_key(key) {
@@ -71,7 +74,8 @@ impl Context<'_, '_> {
         Ok(())
     }
 
-    /// The inode has gone from `death` to the living edge `name` of the same key, as the same version. So its state goes along.
+    /// The inode has gone from `death` to the living edge `name` of the same key, as the same version. So its
+    /// state goes along.
     pub fn continue_version(&mut self, death: Death<'_>, name: &[u8]) -> Result<(), TableError> {
         let key = schema::living_key(death.directory, name);
         let dead: Option<pb::DeadEdgeRow> = schema::get(&*self.tx, &death.key())?;

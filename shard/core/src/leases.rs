@@ -1,7 +1,8 @@
 //! Leases, and what ends with them: locks (`locks`, `queue`) and keys (`keys`).
 //!
-//! A lease is a row that its holder renews. The rows know no steady time, so the leader keeps [`Timers`] beside them, and logs the end of a
-//! lease that was not renewed. Commands tell the leader by [`Effect`]s which timers to start and which waiting reads to run again.
+//! A lease is a row that its holder renews. The rows know no steady time, so the leader keeps [`Timers`]
+//! beside them, and logs the end of a lease that was not renewed. Commands tell the leader by [`Effect`]s
+//! which timers to start and which waiting reads to run again.
 
 pub(crate) mod keys;
 pub(crate) mod locks;
@@ -57,7 +58,8 @@ pub fn subject(op: &pb::AwaitChange) -> Vec<u8> {
     }
 }
 
-/// For how long the leader keeps a read that has found `reply`. Then, or when the subject changes, it reads once more and answers.
+/// For how long the leader keeps a read that has found `reply`. Then, or when the subject changes, it reads
+/// once more and answers.
 pub fn keeps(op: &pb::AwaitChange, reply: &Reply) -> Option<Duration> {
     let is_same = matches!(reply, Reply::AwaitChange(reply) if reply.version == op.seen);
     (is_same && op.wait_ms > 0).then(|| op.kept_for())
@@ -98,8 +100,8 @@ pub(crate) fn end(context: &mut Context<'_, '_>, op: &pb::EndLease) -> Answer {
     done()
 }
 
-/// A renewal may have been logged since the timer ran out (LE-1). And the next grant must be later than the `not_after` of every
-/// publication under this lease (LE-2).
+/// A renewal may have been logged since the timer ran out (LE-1). And the next grant must be later than the
+/// `not_after` of every publication under this lease (LE-2).
 pub(crate) fn expire(context: &mut Context<'_, '_>, op: &pb::ExpireLease) -> Answer {
     let row = living(&*context.tx, op.lease)?;
     if row.renewals != op.renewals || context.time.0 <= row.ends_at {
@@ -148,8 +150,8 @@ impl Context<'_, '_> {
         self.extend_lease(self.time.0, pb::LeaseRow { user: self.user, user_id, ..row })
     }
 
-    /// Makes a lease end with the grant by which it takes something in a directory, or in the file of an identity (AR-4). If that grant is
-    /// not known, the lease ends with any grant of its user.
+    /// Makes a lease end with the grant by which it takes something in a directory, or in the file of an
+    /// identity (AR-4). If that grant is not known, the lease ends with any grant of its user.
     pub fn bind_lease(&mut self, lease: u64, subject: u64) -> Result<(), TableError> {
         let mut row: pb::LeaseRow = named(&*self.tx, &schema::lease_key(lease))?;
         if row.user_id == 0 {

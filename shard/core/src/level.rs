@@ -1,9 +1,10 @@
 //! Levels: what the replicas of a group do is decided by the group's own log, not by their programs.
 //!
-//! Hosts are upgraded one by one, and replicas that apply a command differently are no copies any more. So each group has a level
-//! in its M row, and only an entry of its log raises it ([`due`]), once the cluster has switched to that level
-//! ([`eggs_proto::level`]). Below a level, a command has the effects and the rows that it had in the release before that level: the
-//! fields that came with it are taken out first (`as_at`), and new effects of old commands ask the `Context`.
+//! Hosts are upgraded one by one, and replicas that apply a command differently are no copies any more. So
+//! each group has a level in its M row, and only an entry of its log raises it ([`due`]), once the cluster
+//! has switched to that level ([`eggs_proto::level`]). Below a level, a command has the effects and the rows
+//! that it had in the release before that level: the fields that came with it are taken out first (`as_at`),
+//! and new effects of old commands ask the `Context`.
 
 use std::mem::take;
 
@@ -19,7 +20,8 @@ use eggs_proto::retention::Lifetime;
 use crate::cluster::Cluster;
 use crate::context::read_meta;
 
-/// The command by which a leader raises its group to the level of the cluster; `None`: there is nothing to raise.
+/// The command by which a leader raises its group to the level of the cluster; `None`: there is nothing to
+/// raise.
 ///
 /// # Errors
 /// The state cannot be read.
@@ -257,7 +259,8 @@ fn take_return_to_disks(op: &mut Op) -> Addition {
     Addition::Parts(taken.map(|_| "moving spans back to the disks"))
 }
 
-/// The part of level 4 that is about what a new version inherits. Only the row of an eden file stores the field.
+/// The part of level 4 that is about what a new version inherits. Only the row of an eden file stores the
+/// field.
 fn take_inheritance(op: &mut Op) -> Addition {
     if let Op::StartEden(pb::StartEden { more: Some(more), .. }) = op {
         more.inheritance = 0;
@@ -350,7 +353,8 @@ fn take_tiers(op: &mut Op) -> Addition {
     }
 }
 
-/// The part of level 3 that is about totals. The fields that it has added to older operations have no effect below it.
+/// The part of level 3 that is about totals. The fields that it has added to older operations have no effect
+/// below it.
 fn take_totals(op: &mut Op) -> Addition {
     match op {
         Op::SetQuota(_) => Addition::All("quotas"),

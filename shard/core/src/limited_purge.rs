@@ -1,7 +1,7 @@
 //! Purges by users with grants (GC-13, ADR 0057).
 //!
-//! Such a user cannot see all that needs an entry, and no shard can. So the leader asks the registry about the [`entries`] of a request,
-//! and logs the answer with the user's reach.
+//! Such a user cannot see all that needs an entry, and no shard can. So the leader asks the registry about
+//! the [`entries`] of a request, and logs the answer with the user's reach.
 
 use eggs_machine::Table;
 use eggs_proto::pb::write_op::Op;
@@ -28,7 +28,8 @@ fn entry(op: &pb::Purge) -> pb::DeadEntry {
     pb::DeadEntry { directory: op.directory, name: op.name.clone(), died_at: op.died_at, target: op.target }
 }
 
-/// Refuses to purge what is still needed. Otherwise the purge keeps the instants of all snapshots readable, whichever the user has named.
+/// Refuses to purge what is still needed. Otherwise the purge keeps the instants of all snapshots readable,
+/// whichever the user has named.
 pub(crate) fn check(view: &dyn Table, rights: Rights<'_>, op: &mut pb::Purge) -> Result<(), Stop> {
     // Commands have no answer below level 4.
     let Some(checked) = &rights.reach.purges else { return Ok(()) };
@@ -51,7 +52,8 @@ pub(crate) fn unless_spared(op: &pb::Purge, checked: &pb::PurgeCheck) -> Result<
     }
 }
 
-/// A file that was linked before a grant can have names outside the area. Only the shard of its anchor knows them all.
+/// A file that was linked before a grant can have names outside the area. Only the shard of its anchor knows
+/// them all.
 fn has_foreign_link(view: &dyn Table, rights: Rights<'_>, anchor: u64) -> Result<bool, Stop> {
     let links = view.first_rows(schema::CHILD, anchor, LINKS_MAX + 1)?;
     for (key, _) in &links {

@@ -1,8 +1,8 @@
 //! Hard links (ADR 0044): files with several names, although every inode has one edge that owns it (SH-16).
 //!
-//! The versions of such a file are published under one name in a hidden directory, its *anchor*. Each name that people see owns a *link*:
-//! an inode without contents that points to the anchor. Links are on the anchor's shard, wherever their names are, so that shard alone
-//! knows when the last one is purged (LN-4).
+//! The versions of such a file are published under one name in a hidden directory, its *anchor*. Each name
+//! that people see owns a *link*: an inode without contents that points to the anchor. Links are on the
+//! anchor's shard, wherever their names are, so that shard alone knows when the last one is purged (LN-4).
 
 use bytes::Bytes;
 use eggs_machine::table::{prefix_end, scan};
@@ -22,11 +22,12 @@ use crate::tally::Owner;
 const ENTRIES_AT_ONCE: usize = 128;
 /// A link that has no name after this time was left by a client that has ended.
 const STUB_LIFETIME_NS: u64 = 600 * 1_000_000_000;
-/// A publication looks at this many links to find the areas of a version. With more, the version gets all areas of its anchor.
+/// A publication looks at this many links to find the areas of a version. With more, the version gets all
+/// areas of its anchor.
 const LINKS_LOOKED_AT_MAX: usize = 1024;
 
-/// The attributes of a link are those of the version that it leads to, and a version has those of its anchor besides. `None`: the version
-/// of that instant (0: now) was collected.
+/// The attributes of a link are those of the version that it leads to, and a version has those of its anchor
+/// besides. `None`: the version of that instant (0: now) was collected.
 pub(crate) fn attributes(
     view: &dyn Table,
     own: pb::Attributes,
@@ -44,14 +45,16 @@ pub(crate) fn attributes(
     let row: Option<pb::DirectoryRow> = schema::get(view, &schema::directory_key(anchor))?;
     let (names, changed_at) = match row {
         Some(row) if at.is_unset() => (row.named_links, own.changed_at.max(row.changed_at)),
-        // How many names there were then is not recorded. Programs that copy links need a count that is not too low.
+        // How many names there were then is not recorded. Programs that copy links need a count that is not
+        // too low.
         Some(row) if row.created_at <= at.0 => (row.links, own.changed_at),
         _ => return Ok(Some(pb::Attributes { linked: None, ..own })),
     };
     Ok(Some(pb::Attributes { linked: Some(pb::Linked { names, ..linked }), changed_at, ..own }))
 }
 
-/// Refuses to read or change contents by a link. A program that does not know links would keep them as those of an inode that never changes.
+/// Refuses to read or change contents by a link. A program that does not know links would keep them as those
+/// of an inode that never changes.
 pub(crate) fn check_no_link(inode: InodeId) -> Result<InodeId, pb::Error> {
     if !inode.is_link() {
         return Ok(inode);
@@ -81,8 +84,8 @@ impl Context<'_, '_> {
         }
     }
 
-    /// Where a file is published that should replace `expected`. If its writer calls it a version of that file, and the file was linked
-    /// while it was written, it goes to the anchor.
+    /// Where a file is published that should replace `expected`. If its writer calls it a version of that
+    /// file, and the file was linked while it was written, it goes to the anchor.
     pub fn destination(
         &self,
         (directory, name): (u64, &Bytes),
@@ -101,8 +104,9 @@ impl Context<'_, '_> {
         self.directory_or_anchor(directory).map(|(directory, row)| (directory, row, name))
     }
 
-    /// The areas of a file that is published in a directory with `areas`. In an anchor, these are only the areas in which the file still
-    /// has a name (AR-1). A file without any name keeps them all, for an undelete.
+    /// The areas of a file that is published in a directory with `areas`. In an anchor, these are only the
+    /// areas in which the file still has a name (AR-1). A file without any name keeps them all, for an
+    /// undelete.
     pub fn areas_of_version(&self, directory: InodeId, areas: &[u64]) -> Result<Vec<u64>, TableError> {
         if !directory.is_anchor() || areas.is_empty() || !self.checks_areas() {
             return Ok(areas.to_vec());
@@ -206,7 +210,8 @@ impl Context<'_, '_> {
         self.tx.page(&prefix, &prefix_end(&prefix), ENTRIES_AT_ONCE)
     }
 
-    /// Removes an anchor that has no links, as far as that is possible now, and plans the collector's next look at what is left.
+    /// Removes an anchor that has no links, as far as that is possible now, and plans the collector's next
+    /// look at what is left.
     pub fn tidy_anchor(&mut self, anchor: InodeId) -> Result<(), TableError> {
         let Some(mut row) = self.anchor_row(anchor)? else { return Ok(()) };
         if row.links == 0 {

@@ -1,8 +1,8 @@
 //! Listing a directory: what lives in it, what lived in it at an instant, what died in it.
 //!
-//! Names come in byte order. At an instant the living and the dead map are merged: of each name, the
-//! version that was visible then (SH-5 makes it at most one). Rows are read in order while names have few versions. Where a name has
-//! many, the listing seeks the next name, so that its cost does not grow with the versions.
+//! Names come in byte order. At an instant the living and the dead map are merged: of each name, the version
+//! that was visible then (SH-5 makes it at most one). Rows are read in order while names have few versions.
+//! Where a name has many, the listing seeks the next name, so that its cost does not grow with the versions.
 
 mod newest_first;
 
@@ -22,23 +22,25 @@ use crate::schema::{self, Key, Step};
 use crate::tally;
 use crate::{holds, name_index, removal, versions};
 
-/// Rows one page looks at once it has an entry to go on from, when the asker does not go on between entries: names that were not
-/// visible, versions of other times.
+/// Rows one page looks at once it has an entry to go on from, when the asker does not go on between entries:
+/// names that were not visible, versions of other times.
 const SCAN_ROWS_MAX: usize = 1 << 16;
 /// Rows one page looks at when the asker goes on between entries: a few milliseconds.
 const LOOKED_AT_MAX: usize = 1 << 13;
 /// Skipping this many rows takes about as long as adding an entry with its attributes.
 const ROWS_PER_ENTRY: usize = 16;
-/// Finding the first row of a read takes about as long as reading this many rows in order. It counts as much in the limits above.
+/// Finding the first row of a read takes about as long as reading this many rows in order. It counts as much
+/// in the limits above.
 const SEEK_ROWS: usize = 8;
 /// The most rows that are read together.
 const ROWS_AT_ONCE: usize = 256;
-/// Rows of the dead map that a listing of the past reads first, when it does not know yet how many versions names have.
+/// Rows of the dead map that a listing of the past reads first, when it does not know yet how many versions
+/// names have.
 const ROWS_AT_FIRST: usize = 32;
 /// Rows that are read together to see whether names have few versions.
 const ROWS_TO_TRY: usize = 16;
-/// Single rows that are read before the first such try. The next one comes after twice as many, then after four times as many, and so
-/// on, because tries read rows in vain where names have very many versions.
+/// Single rows that are read before the first such try. The next one comes after twice as many, then after
+/// four times as many, and so on, because tries read rows in vain where names have very many versions.
 const SINGLE_ROWS_MIN: usize = 16;
 
 pub(crate) fn list(shard: ShardId, view: &dyn Table, op: &pb::List) -> Result<pb::ListReply, Stop> {
@@ -105,7 +107,8 @@ fn check_names(only: &pb::NamesWanted) -> Result<(), pb::Error> {
     Ok(())
 }
 
-/// Whether a transaction has taken the step that locks a name, but none that ends the lock. With many transactions, that is assumed.
+/// Whether a transaction has taken the step that locks a name, but none that ends the lock. With many
+/// transactions, that is assumed.
 pub(crate) fn may_have_locked_names(view: &dyn Table) -> Result<bool, TableError> {
     let rows = view.page(&[schema::TRANSACTION], &[schema::TRANSACTION + 1], ROWS_AT_ONCE)?;
     let mut locked = BTreeSet::new();
@@ -195,7 +198,8 @@ impl<'a> Page<'a> {
         true
     }
 
-    /// Name by name: the first death after the instant decides, else what lives. `is_known`: what is not there then was not there.
+    /// Name by name: the first death after the instant decides, else what lives. `is_known`: what is not
+    /// there then was not there.
     fn at(&mut self, directory: InodeId, at: Time, is_known: bool) -> Result<(), TableError> {
         let mut living = self.living_rows(directory, ROWS_AT_ONCE.min(self.limit + 1));
         let mut dead = self.dead_rows(directory, ROWS_AT_FIRST.min(self.limit + 1));
@@ -321,8 +325,8 @@ impl<'a> Page<'a> {
         })
     }
 
-    /// Reads run on the thread that serves all groups, so a page looks at a bounded number of rows. Askers that cannot go on
-    /// between entries get one first, however long that takes.
+    /// Reads run on the thread that serves all groups, so a page looks at a bounded number of rows. Askers
+    /// that cannot go on between entries get one first, however long that takes.
     fn has_looked_enough(&self, rows: usize) -> bool {
         if !self.op.goes_on {
             rows >= SCAN_ROWS_MAX && !self.reply.entries.is_empty()
@@ -426,8 +430,9 @@ fn not_a_key() -> TableError {
 
 /// Rows in order, read in pages whose length depends on how many of their rows the reader skips.
 ///
-/// Every page begins with a seek. If fewer rows are skipped than a seek costs, reading them is cheaper than seeking the next one, and
-/// pages get longer. Otherwise rows are read one by one, each at the place to which the reader skips.
+/// Every page begins with a seek. If fewer rows are skipped than a seek costs, reading them is cheaper than
+/// seeking the next one, and pages get longer. Otherwise rows are read one by one, each at the place to which
+/// the reader skips.
 struct Rows<'a> {
     view: &'a dyn Table,
     from: Vec<u8>,
@@ -545,7 +550,8 @@ mod tests {
         }
     }
 
-    /// Lists names with so many dead versions each as of their first instant. Returns the pages and rows that this reads.
+    /// Lists names with so many dead versions each as of their first instant. Returns the pages and rows that
+    /// this reads.
     fn reads(versions: &[u64]) -> (usize, usize) {
         let directory = InodeId::ROOT;
         let row = pb::DirectoryRow { owner: directory.0, ..Default::default() };

@@ -1,7 +1,7 @@
 //! Loans keep files from being purged while others have pieces of them (LN-1, LN-2).
 //!
-//! The lender's shard has an R row for each loan, and the borrower's row lists its lenders. Within a shard one command changes both.
-//! Across shards the order makes up for that:
+//! The lender's shard has an R row for each loan, and the borrower's row lists its lenders. Within a shard
+//! one command changes both. Across shards the order makes up for that:
 //!
 //! 1. The eden file lists the lender, so the loan will be returned whatever becomes of the writer.
 //! 2. `Lend` makes the loan, and answers with a receipt.
@@ -9,7 +9,8 @@
 //! 4. When the borrower goes or loses its pieces, an expired eden file lists the loan as garbage.
 //! 5. The janitor sends `ReturnLoans`, and then `ForgetGarbage`.
 //!
-//! Ids are used once and a published file gets no new lenders, so a loan that is over stays over: a return may come late, or twice.
+//! Ids are used once and a published file gets no new lenders, so a loan that is over stays over: a return
+//! may come late, or twice.
 
 use eggs_machine::table::{after, prefix_end};
 use eggs_machine::{Table, TableError};
@@ -20,7 +21,8 @@ use crate::context::{Context, Stop, local, read_meta};
 use crate::read::{file_row, page_limit};
 use crate::schema::{self, Key, ShardTable};
 
-/// Loans that one command ends because their borrowers go. Each may purge a file that has loans itself. The rest become garbage.
+/// Loans that one command ends because their borrowers go. Each may purge a file that has loans itself. The
+/// rest become garbage.
 const ENDED_MAX: usize = 1024;
 
 impl Context<'_, '_> {
@@ -57,7 +59,8 @@ impl Context<'_, '_> {
         Ok(ended)
     }
 
-    /// Drops what costs little of the pieces and loans of a file that expires now. Returns the lenders that have lost a loan.
+    /// Drops what costs little of the pieces and loans of a file that expires now. Returns the lenders that
+    /// have lost a loan.
     pub fn stop_borrowing(
         &mut self,
         file: InodeId,

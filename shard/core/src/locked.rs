@@ -1,7 +1,8 @@
 //! No login purges what a locked snapshot has (BK-7, ADR 0061).
 //!
-//! A shard knows neither paths nor snapshots. So its leader asks the registry the [`question`] of a request that has no cluster secret,
-//! and logs the outcome with [`guard`]. Users with grants have a stricter check ([`crate::limited_purge`]).
+//! A shard knows neither paths nor snapshots. So its leader asks the registry the [`question`] of a request
+//! that has no cluster secret, and logs the outcome with [`guard`]. Users with grants have a stricter check
+//! ([`crate::limited_purge`]).
 
 use eggs_proto::limits::BATCH_OPS_MAX;
 use eggs_proto::locked::needs_secret;

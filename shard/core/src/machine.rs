@@ -162,9 +162,9 @@ macro_rules! dispatch {
 
 eggs_proto::shard_writes!(dispatch);
 
-/// Runs a coordinator's step unless it has an outcome already, and remembers the outcome, refusals
-/// included (SH-13): the coordinator decides by the first answer, so a repetition, or a duplicate that
-/// comes late, must never do what the first one refused. A hold is no outcome: the coordinator repeats the step.
+/// Runs a coordinator's step unless it has an outcome already, and remembers the outcome, refusals included
+/// (SH-13): the coordinator decides by the first answer, so a repetition, or a duplicate that comes late,
+/// must never do what the first one refused. A hold is no outcome: the coordinator repeats the step.
 fn once(
     context: &mut Context<'_, '_>,
     transaction: u64,

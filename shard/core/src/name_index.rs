@@ -1,9 +1,11 @@
 //! The names of a large directory in the order of time: the `b` and `d` tables (SH-28).
 //!
-//! A living entry has a row under its birth, and a dead one under its death. The row comes and goes with its entry. So the index needs no
-//! trimming, and keeps no name that was purged. Entries from before the directory was large have no rows.
+//! A living entry has a row under its birth, and a dead one under its death. The row comes and goes with its
+//! entry. So the index needs no trimming, and keeps no name that was purged. Entries from before the
+//! directory was large have no rows.
 //!
-//! A file does not know its name, so a change of its attributes has no row. The index only says when the last such change was.
+//! A file does not know its name, so a change of its attributes has no row. The index only says when the last
+//! such change was.
 
 pub(crate) mod read;
 
@@ -15,7 +17,8 @@ use crate::context::Context;
 use crate::dead_edges::Death;
 use crate::schema::{self, ShardTable};
 
-/// `cp -p` and `rsync` set the attributes of a file just after they have made it. Within this time, the row of its birth stands for that too.
+/// `cp -p` and `rsync` set the attributes of a file just after they have made it. Within this time, the row
+/// of its birth stands for that too.
 const AMENDED_WITHIN_NS: u64 = 10_000_000_000;
 
 pub(crate) fn of(row: &pb::DirectoryRow) -> Option<pb::NameIndex> {
@@ -52,7 +55,8 @@ impl Context<'_, '_> {
         self.tx.delete(schema::death_key(death.directory, death.died_at, death.name))
     }
 
-    /// The attributes of a file change now. Readers find hard links and files of other shards by their C rows.
+    /// The attributes of a file change now. Readers find hard links and files of other shards by their C
+    /// rows.
     pub fn index_attributes(&mut self, file: &pb::FileRow) -> Result<(), TableError> {
         let directory = InodeId(file.counted_in);
         if directory.is_null() || directory.shard() != self.shard {
@@ -70,7 +74,8 @@ impl Context<'_, '_> {
         Ok(())
     }
 
-    /// A name was unlocked. It had no C row while it was locked, so a reader may have missed a change of its target.
+    /// A name was unlocked. It had no C row while it was locked, so a reader may have missed a change of its
+    /// target.
     pub fn index_unlock(&mut self, directory: InodeId) -> Result<(), TableError> {
         if let Some(index) = self.index(directory)? {
             self.tally(directory)?.index = Some(pb::NameIndex { missed_at: self.time.0, ..index });
@@ -90,7 +95,8 @@ impl Context<'_, '_> {
         Ok(row.as_ref().and_then(of))
     }
 
-    /// Returns whether the directory has an index. It waits for the end of counting, since files know their directory only then.
+    /// Returns whether the directory has an index. It waits for the end of counting, since files know their
+    /// directory only then.
     fn index_if_large(&mut self, directory: InodeId) -> Result<bool, TableError> {
         if self.meta().level < LEVEL_NEEDS || directory.is_anchor() {
             return Ok(false);

@@ -1,10 +1,11 @@
 //! Object locks and legal holds (SH-31, ADR 0081).
 //!
-//! A lock is in the entry that owns the file, so every operation that would take the file from that entry checks it when it is applied.
-//! Unlink and replace do not: the dead entry keeps both the file and the lock.
+//! A lock is in the entry that owns the file, so every operation that would take the file from that entry
+//! checks it when it is applied. Unlink and replace do not: the dead entry keeps both the file and the lock.
 //!
-//! A shard knows no inherited policies. So before its leader logs a lock, it asks the registry the [`questions`] of the request, and
-//! [`refuse`]s what that does not allow. [`Allowed`] remembers the answers. The same goes for [`renames`] of directories.
+//! A shard knows no inherited policies. So before its leader logs a lock, it asks the registry the
+//! [`questions`] of the request, and [`refuse`]s what that does not allow. [`Allowed`] remembers the answers.
+//! The same goes for [`renames`] of directories.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,7 +23,8 @@ use crate::context::{Context, Stop, read_meta};
 use crate::rights::Rights;
 use crate::schema;
 
-/// Dates are rounded up to this for the registry, so that a stream of uploads with one retention costs it one write in this time.
+/// Dates are rounded up to this for the registry, so that a stream of uploads with one retention costs it one
+/// write in this time.
 const ROUNDING_NS: u64 = 60_000_000_000;
 /// For this long after the policy `object-lock` is unset, files can still be locked.
 const REMEMBERED_FOR: Duration = Duration::from_secs(5);
@@ -45,7 +47,8 @@ impl Context<'_, '_> {
         self.put(key, &pb::FileRow { lock, ..row })
     }
 
-    /// Refuses to change what S3 shows as the time and the metadata of a locked version. Clients that encrypt keep their keys there.
+    /// Refuses to change what S3 shows as the time and the metadata of a locked version. Clients that encrypt
+    /// keep their keys there.
     pub fn check_locked_metadata(&self, file: &pb::FileRow, op: &pb::SetAttributes) -> Result<(), Stop> {
         let set = op.set_xattrs.iter().filter(|xattr| !file.xattrs.contains(xattr)).map(|xattr| &xattr.name);
         let changes_metadata = set
@@ -61,7 +64,8 @@ impl Context<'_, '_> {
     }
 }
 
-/// The directory in which an operation adds a lock or a legal hold, and the date. Ending a legal hold needs no policy.
+/// The directory in which an operation adds a lock or a legal hold, and the date. Ending a legal hold needs
+/// no policy.
 fn locks_in(op: &pb::WriteOp) -> Option<(u64, u64)> {
     let (directory, until, has_legal_hold) = match op.op.as_ref()? {
         Op::LockVersion(op) => (op.directory, op.until, op.legal_hold == Some(true)),
@@ -85,7 +89,8 @@ pub fn questions(write: &pb::Write) -> Vec<pb::AllowLock> {
     dates.into_iter().map(|(directory, until)| pb::AllowLock { directory, until, search: 0 }).collect()
 }
 
-/// Whether the registry may be asked for a user with grants. Its answer locks the cluster, even if the operation is refused later.
+/// Whether the registry may be asked for a user with grants. Its answer locks the cluster, even if the
+/// operation is refused later.
 ///
 /// # Errors
 /// The user is not a writer of the directory, or the state cannot be read.

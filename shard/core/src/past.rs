@@ -1,10 +1,12 @@
 //! Attributes as they were: the A table.
 //!
-//! A change of attributes saves what it replaces, under its instant. To read an earlier instant, the changes after it are taken
-//! back, the latest first. Access times change without a trace, and so do modification times of directories: each entry changes
-//! them, and so does each run of `sync`, which would soon use up the rows that are kept.
+//! A change of attributes saves what it replaces, under its instant. To read an earlier instant, the changes
+//! after it are taken back, the latest first. Access times change without a trace, and so do modification
+//! times of directories: each entry changes them, and so does each run of `sync`, which would soon use up the
+//! rows that are kept.
 //!
-//! The table has the last [`PAST_ATTRIBUTES_MAX`] changes of an inode. Earlier ones move to the [`archive`], for snapshots.
+//! The table has the last [`PAST_ATTRIBUTES_MAX`] changes of an inode. Earlier ones move to the [`archive`],
+//! for snapshots.
 
 pub(crate) mod archive;
 
@@ -87,7 +89,8 @@ fn before_changes(
     Ok(Some(attributes))
 }
 
-/// Takes back changes, which are passed oldest first. Returns the instant since when the inode is known to have had the result.
+/// Takes back changes, which are passed oldest first. Returns the instant since when the inode is known to
+/// have had the result.
 fn take_back(attributes: &mut pb::Attributes, changes: &[Row]) -> Result<Time, TableError> {
     let mut since = None;
     for (_, value) in changes.iter().rev() {

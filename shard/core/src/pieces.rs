@@ -1,7 +1,7 @@
 //! Pieces: contents that are ranges of other files, of the file's own spans, or zeros (LN-1, LN-3).
 //!
-//! A piece names bytes, never blocks. So every block still belongs to one file, and a lender can be repaired and restriped without its
-//! borrowers. [`crate::loans`] keeps the lenders from being purged.
+//! A piece names bytes, never blocks. So every block still belongs to one file, and a lender can be repaired
+//! and restriped without its borrowers. [`crate::loans`] keeps the lenders from being purged.
 
 use std::collections::BTreeMap;
 
@@ -34,7 +34,8 @@ pub(crate) struct Accepted<'a> {
 }
 
 impl Context<'_, '_> {
-    /// Checks pieces for the end of a file whose spans have `own_size` bytes, and adds them to the sums and lenders in `row`.
+    /// Checks pieces for the end of a file whose spans have `own_size` bytes, and adds them to the sums and
+    /// lenders in `row`.
     pub fn accept_pieces<'a>(
         &self,
         file: InodeId,
@@ -74,7 +75,8 @@ impl Context<'_, '_> {
         Ok(Accepted { offset, pieces: &new.pieces, lenders })
     }
 
-    /// Notes in `row` which files the pieces name, and returns their sizes. Refuses a file that has no loan and cannot get one here.
+    /// Notes in `row` which files the pieces name, and returns their sizes. Refuses a file that has no loan
+    /// and cannot get one here.
     fn accept_lenders(
         &self,
         file: InodeId,
@@ -130,7 +132,8 @@ impl Context<'_, '_> {
         Ok(())
     }
 
-    /// Makes the pieces of `written`, if it has any, the contents of the file that gets this name. `row` comes with the sums of its spans.
+    /// Makes the pieces of `written`, if it has any, the contents of the file that gets this name. `row`
+    /// comes with the sums of its spans.
     pub fn publish_pieces(
         &mut self,
         file: InodeId,
@@ -140,7 +143,8 @@ impl Context<'_, '_> {
     ) -> Result<(), TableError> {
         row.hole_bytes = written.hole_bytes;
         let Some(sums) = written.composition else { return Ok(()) };
-        // The writer's count may be too high, and `tar --sparse` does not read a file that seems to have no data.
+        // The writer's count may be too high, and `tar --sparse` does not read a file that seems to have no
+        // data.
         let may_have_data = row.size > 0 || !written.lenders.is_empty();
         row.hole_bytes = row.hole_bytes.min(sums.size.saturating_sub(may_have_data.into()));
         row.composition =
@@ -153,7 +157,8 @@ impl Context<'_, '_> {
         Ok(())
     }
 
-    /// Deletes a file's mark and up to `rows` rows of its pieces, and returns how many. Unsets `composition` if no piece is left.
+    /// Deletes a file's mark and up to `rows` rows of its pieces, and returns how many. Unsets `composition`
+    /// if no piece is left.
     pub fn drop_pieces(
         &mut self,
         file: InodeId,
@@ -200,8 +205,8 @@ pub(crate) fn own_sums(row: &pb::FileRow) -> (u64, u32) {
     row.composition.map_or((row.size, row.crc), |sums| (sums.own_size, sums.own_crc))
 }
 
-/// The refusal for a program that would take a file's own spans for its contents. `UnsupportedVersion` would make it give up on the
-/// whole cluster.
+/// The refusal for a program that would take a file's own spans for its contents. `UnsupportedVersion` would
+/// make it give up on the whole cluster.
 pub(crate) fn unknown_to_asker(file: InodeId) -> pb::Error {
     let message =
         format!("inode {file} has shared contents, which this version cannot read: upgrade this program");

@@ -2,15 +2,18 @@
 //!
 //! In this order:
 //! 1. Every block goes to another service (SH-19), and that of a fitted span to another drive (SH-32).
-//! 2. A failure domain gets the blocks of a new fitted span that are due to it, because its room would be left over otherwise.
-//! 3. Failure domains are used evenly: none gets a second block of the span while one that could take it has fewer. When
-//!    one gets a second all the same, the writer is told: the span is under-spread. Then drives are used evenly.
+//! 2. A failure domain gets the blocks of a new fitted span that are due to it, because its room would be
+//!    left over otherwise.
+//! 3. Failure domains are used evenly: none gets a second block of the span while one that could take it has
+//!    fewer. When one gets a second all the same, the writer is told: the span is under-spread. Then drives
+//!    are used evenly.
 //! 4. Drives that are due come before the others.
-//! 5. Services keep a reserve free, as long as others in as good a place have room. Beyond that a block service has a
-//!    reserve of its own, which nothing gets (BL-10).
-//! 6. Among equals the choice is random, weighted by free space, so that disks come to be equally full. But none is more
-//!    than [`EAGERNESS_MAX`] times as likely as another: new data is what is read most, and an empty disk among full ones
-//!    would have to serve all of it. A slow one has less weight. So have the domains and disks to which the writer is sending most.
+//! 5. Services keep a reserve free, as long as others in as good a place have room. Beyond that a block
+//!    service has a reserve of its own, which nothing gets (BL-10).
+//! 6. Among equals the choice is random, weighted by free space, so that disks come to be equally full. But
+//!    none is more than [`EAGERNESS_MAX`] times as likely as another: new data is what is read most, and an
+//!    empty disk among full ones would have to serve all of it. A slow one has less weight. So have the
+//!    domains and disks to which the writer is sending most.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +27,8 @@ use crate::cluster::{Candidate, Cluster, Domain};
 /// See the top of the file. Four new disks beside forty full ones still get a fair part of all writes.
 const EAGERNESS_MAX: u64 = 8;
 
-/// Each block that the writer is sending to a domain or a disk, beyond the least, makes it this many times less likely …
+/// Each block that the writer is sending to a domain or a disk, beyond the least, makes it this many times
+/// less likely …
 const BUSY_FACTOR: u64 = 32;
 /// … up to this many blocks.
 const BUSY_BLOCKS_MAX: usize = 3;

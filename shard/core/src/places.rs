@@ -1,4 +1,5 @@
-//! Where directories are and were, and how long they say that their past is kept: what the collector decides by.
+//! Where directories are and were, and how long they say that their past is kept: what the collector decides
+//! by.
 
 use eggs_machine::table::{after, prefix_end, scan};
 use eggs_machine::{Table, TableError};
@@ -21,7 +22,8 @@ pub(crate) fn get(shard: ShardId, view: &dyn Table, op: &pb::GetPlaces) -> Resul
         let directory = local_directory(shard, directory)?;
         let row: Option<pb::DirectoryRow> = schema::get(view, &schema::directory_key(directory))?;
         let Some(mut place) = row.map(|row| of(directory, row)) else { continue };
-        // A janitor of 0.3.0 does not know versions. It would try to collect them, and forget the former places that keep them.
+        // A janitor of 0.3.0 does not know versions. It would try to collect them, and forget the former
+        // places that keep them.
         place.keeps_all |= place.retention.as_ref().is_some_and(|own| own.versioning.is_some());
         reply.directories.push(place);
     }
@@ -39,7 +41,8 @@ impl Context<'_, '_> {
     }
 }
 
-/// Those that say something themselves, or that have dead entries. The janitor asks for the former each day, so they have an index.
+/// Those that say something themselves, or that have dead entries. The janitor asks for the former each day,
+/// so they have an index.
 pub(crate) fn list_policies(view: &dyn Table, op: &pb::ListPolicies) -> Result<pb::ListPoliciesReply, Stop> {
     let mut reply = pb::ListPoliciesReply::default();
     let mut looked_at = 0;

@@ -408,7 +408,8 @@ impl Preparation<'_> {
         Ok(self.prove(&blocks, &proofs, &row.moved, chosen)?)
     }
 
-    /// Checks the proofs of blocks that were written, one for each in order. `moved`: blocks that others have proven since.
+    /// Checks the proofs of blocks that were written, one for each in order. `moved`: blocks that others have
+    /// proven since.
     fn prove(
         &self,
         blocks: &pb::Blocks,

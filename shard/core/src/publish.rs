@@ -8,7 +8,8 @@ use crate::context::{Context, Stop, permissions};
 use crate::edges::quoted;
 use crate::schema;
 
-/// A file that is saved again and again is one file to people: all of its versions have one identity and one birth.
+/// A file that is saved again and again is one file to people: all of its versions have one identity and one
+/// birth.
 struct Line {
     identity: u64,
     /// 0: when its inode was made.
@@ -54,15 +55,17 @@ impl Context<'_, '_> {
         })
     }
 
-    /// Whether a new file is a placeholder with contents (SH-23). In the place of an ordinary file it is a version like any other.
+    /// Whether a new file is a placeholder with contents (SH-23). In the place of an ordinary file it is a
+    /// version like any other.
     pub fn is_scratch(&self, more: Option<&pb::MoreAttributes>, replaced: Option<&pb::EdgeRow>) -> bool {
         more.is_some_and(|more| more.scratch)
             && self.meta().level >= LEVEL_NEEDS
             && replaced.is_none_or(|replaced| replaced.placeholder)
     }
 
-    /// The file of `row` only appends to `before`, and inherits its `grows_from`. Only one file does, also after an undelete: so of two
-    /// files with the same `grows_from`, the shorter one is the beginning of the other.
+    /// The file of `row` only appends to `before`, and inherits its `grows_from`. Only one file does, also
+    /// after an undelete: so of two files with the same `grows_from`, the shorter one is the beginning of the
+    /// other.
     pub fn grow(&mut self, before: InodeId, row: &mut pb::FileRow) -> Result<(), TableError> {
         let key = schema::file_key(before);
         let old: Option<pb::FileRow> = schema::get(&*self.tx, &key)?;

@@ -1,8 +1,9 @@
 //! Holds quotas against all writers (QU-1 to QU-5, ADR 0076).
 //!
-//! Before the leader logs a write, `growth` finds what each operation adds under which quotas, and the [`Spender`] pays for that with
-//! credit of the registry. What the leader lacks for this, its shell fetches, and tries again. Replicas know nothing of credit. They only
-//! check what the leader has assumed, since other writes may have been ahead in the log.
+//! Before the leader logs a write, `growth` finds what each operation adds under which quotas, and the
+//! [`Spender`] pays for that with credit of the registry. What the leader lacks for this, its shell fetches,
+//! and tries again. Replicas know nothing of credit. They only check what the leader has assumed, since other
+//! writes may have been ahead in the log.
 
 mod growth;
 mod spender;
@@ -30,8 +31,8 @@ pub enum Lack {
 /// The quotas at and above a directory, if the registry has named them recently.
 pub type Above<'a> = &'a dyn Fn(InodeId) -> Option<Vec<pb::Quota>>;
 
-/// Charges a prepared command, and refuses those of its operations that do not fit. If something is lacking, nothing is charged, and the
-/// command must not be logged.
+/// Charges a prepared command, and refuses those of its operations that do not fit. If something is lacking,
+/// nothing is charged, and the command must not be logged.
 ///
 /// # Errors
 /// The state cannot be read.
@@ -60,7 +61,8 @@ pub fn admit(
     Ok(None)
 }
 
-/// The operation stays in the command: a caller without rights gets that refusal first, and learns nothing of the quota.
+/// The operation stays in the command: a caller without rights gets that refusal first, and learns nothing of
+/// the quota.
 fn refuse(chosen: &mut pb::ChosenOp, error: pb::Error) {
     chosen.refused = Some(error);
 }

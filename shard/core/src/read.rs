@@ -40,7 +40,8 @@ macro_rules! read {
         }
         { $($other:ident $other_text:literal $other_present:ident $other_asker:ident;)* }
     ) => {
-        /// Answers every read of one shard but walks, garbage, logs and status; [`crate::list_due`] is about several.
+        /// Answers every read of one shard but walks, garbage, logs and status; [`crate::list_due`] is about
+        /// several.
         ///
         /// # Errors
         /// The state cannot be read. Everything else is an answer.
@@ -70,7 +71,8 @@ fn check_rows(shard: ShardId, view: &dyn Table, op: &pb::Check) -> Result<pb::Ch
     Ok(check(shard, view, op)?)
 }
 
-/// The command by which a leader expires files past their deadline; `None`: there is nothing to expire, and a shard at rest logs nothing.
+/// The command by which a leader expires files past their deadline; `None`: there is nothing to expire, and a
+/// shard at rest logs nothing.
 ///
 /// # Errors
 /// The state cannot be read.
@@ -91,9 +93,9 @@ pub fn expiry<T: Table + ?Sized>(view: &T, now: Time) -> Result<Option<pb::Shard
 
 /// Whether an [`pb::ExpireEden`] is due.
 ///
-/// This looks at no more rows than the command does. Purged files stay in the table while a disk that has their blocks is away, and
-/// there may be millions of them. When one command does not reach the end of the table, it takes several to go round, and the next
-/// one is due whatever it will find.
+/// This looks at no more rows than the command does. Purged files stay in the table while a disk that has
+/// their blocks is away, and there may be millions of them. When one command does not reach the end of the
+/// table, it takes several to go round, and the next one is due whatever it will find.
 fn expirable(view: &dyn Table, now: Time) -> Result<bool, TableError> {
     if read_meta(view)?.expire_after != 0 {
         return Ok(true);
@@ -117,7 +119,8 @@ fn stat(shard: ShardId, view: &dyn Table, op: &pb::Stat) -> Result<pb::StatReply
     Ok(pb::StatReply { attributes: Some(attributes) })
 }
 
-/// Of an inode of the view's shard, at an instant (0: now). A removed directory still has them; a file in writing has none.
+/// Of an inode of the view's shard, at an instant (0: now). A removed directory still has them; a file in
+/// writing has none.
 pub(crate) fn attributes(
     view: &dyn Table,
     inode: InodeId,
@@ -215,7 +218,8 @@ pub(crate) fn file_row(view: &dyn Table, file: InodeId) -> Result<pb::FileRow, S
     row.ok_or_else(|| ShardError::NotFound.with(format_args!("inode {file}")).into())
 }
 
-/// Whether an inode of the view's shard was purged. One that is not made yet, as far as this replica has come, was not.
+/// Whether an inode of the view's shard was purged. One that is not made yet, as far as this replica has
+/// come, was not.
 pub(crate) fn is_gone(view: &dyn Table, inode: InodeId) -> Result<bool, TableError> {
     let key = if inode.is_directory() { schema::directory_key(inode) } else { schema::file_key(inode) };
     if let Some(row) = view.get(&key)? {
@@ -287,7 +291,8 @@ fn open(view: &dyn Table, inode: InodeId) -> Result<pb::Opened, TableError> {
     Ok(pb::Opened { attributes: Some(attributes), ..contents })
 }
 
-/// The first spans and pieces of an inode: a help beside its attributes, so no more than [`FIRST_SPANS_BYTES`] of spans.
+/// The first spans and pieces of an inode: a help beside its attributes, so no more than
+/// [`FIRST_SPANS_BYTES`] of spans.
 pub(crate) fn first_contents(
     view: &dyn Table,
     attributes: &pb::Attributes,

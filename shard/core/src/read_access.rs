@@ -1,10 +1,13 @@
-//! What a caller with grants may read (AR-2, ADR 0055). Today's lists of areas decide, whatever instant is read.
+//! What a caller with grants may read (AR-2, ADR 0055). Today's lists of areas decide, whatever instant is
+//! read.
 //!
-//! A read of one inode is refused before it runs. From the answers of the others, all that is foreign is taken out.
+//! A read of one inode is refused before it runs. From the answers of the others, all that is foreign is
+//! taken out.
 //!
-//! The directories above a caller's areas are its [`ways`]. They show their policies, how much of a quota is used, and the names that lead
-//! to the areas. A walk that leaves them gets one refusal, whether the name exists or not (AR-3). By its id, another directory shows only
-//! its parents and how it stores files, which the writer of a hard link needs (JA-14).
+//! The directories above a caller's areas are its [`ways`]. They show their policies, how much of a quota is
+//! used, and the names that lead to the areas. A walk that leaves them gets one refusal, whether the name
+//! exists or not (AR-3). By its id, another directory shows only its parents and how it stores files, which
+//! the writer of a hard link needs (JA-14).
 //!
 //! A pass from below level 4 has no ways. Its user walks through all directories, as with the mode 0711.
 
@@ -26,7 +29,8 @@ const WALK_ONLY: u32 = 0o711;
 /// The mode of those on the caller's ways.
 const READ_ONLY: u32 = 0o555;
 
-/// Answers a read of `shard` with `read`, as far as `reach` allows. `views` gives the shards that `read` uses.
+/// Answers a read of `shard` with `read`, as far as `reach` allows. `views` gives the shards that `read`
+/// uses.
 ///
 /// # Errors
 /// The state cannot be read. Everything else is an answer.
@@ -191,8 +195,8 @@ impl<'a, T: Table + ?Sized + 'a> Sight<'a, '_, T> {
         self.attributes(&mut walk.attributes)
     }
 
-    /// Whether a walk that ends at a directory has met a name that the caller may not know of. One that ends in an area has not, also if
-    /// a directory above was moved since the pass was made.
+    /// Whether a walk that ends at a directory has met a name that the caller may not know of. One that ends
+    /// in an area has not, also if a directory above was moved since the pass was made.
     fn leaves_ways(&self, op: &pb::Walk, walk: &pb::WalkReply) -> Result<bool, TableError> {
         if self.is_own(walk.inode)? {
             return Ok(false);

@@ -1,8 +1,8 @@
 //! How a host answers reads: from the state of which replica, and what must happen first.
 //!
-//! The present is read from shards that this host leads; that it does is confirmed by consensus (CO-7). The past is read
-//! from any replica, but only once it cannot change any more (SH-12): when the shard's own clock has passed the instant.
-//! [`look_back`] says what to do until then. The shell does it and looks again.
+//! The present is read from shards that this host leads; that it does is confirmed by consensus (CO-7). The
+//! past is read from any replica, but only once it cannot change any more (SH-12): when the shard's own clock
+//! has passed the instant. [`look_back`] says what to do until then. The shell does it and looks again.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -28,8 +28,9 @@ pub enum Next {
     AskLeader,
     /// The instant may have passed by the clock of another host. Wait until it has passed here.
     Wait(Duration),
-    /// Send an empty command to each of these shards, which this host leads. It moves the shard's own clock to now. From
-    /// then on, no write gets an earlier instant, even if it is on its way or comes after a crash.
+    /// Send an empty command to each of these shards, which this host leads. It moves the shard's own clock
+    /// to now. From then on, no write gets an earlier instant, even if it is on its way or comes after a
+    /// crash.
     Settle(BTreeSet<ShardId>),
 }
 
@@ -45,8 +46,9 @@ pub enum ReadKind {
 /// How a host reads the present. The table in `eggs_proto` says it for each operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Present {
-    /// Without asking the others whether it still leads. Then the shard need not wake up for it. Garbage stays garbage (SH-17), and before
-    /// the collector removes anything from a directory that is due, it looks again.
+    /// Without asking the others whether it still leads. Then the shard need not wake up for it. Garbage
+    /// stays garbage (SH-17), and before the collector removes anything from a directory that is due, it
+    /// looks again.
     Old,
     /// It takes microseconds: it looks up a few rows, and does not list.
     Brief,
@@ -116,8 +118,9 @@ pub fn instant(op: &Op) -> Time {
     })
 }
 
-/// Answers a read of one shard, a walk that begins there, or what is due on all shards. `views` gives the shards that may be read
-/// here. Returns `None` if the shard is not among them. `reach` limits a caller with grants.
+/// Answers a read of one shard, a walk that begins there, or what is due on all shards. `views` gives the
+/// shards that may be read here. Returns `None` if the shard is not among them. `reach` limits a caller with
+/// grants.
 ///
 /// # Errors
 /// The state cannot be read. Everything else is an answer.
@@ -145,8 +148,9 @@ pub fn look<'a, T: Table + ?Sized + 'a>(
     })
 }
 
-/// Answers a read of the past, or says what must happen first. `local` gives the state of every replica here, and `led`
-/// only that of shards which this host leads. A walk ends at the first shard whose past can still change here.
+/// Answers a read of the past, or says what must happen first. `local` gives the state of every replica here,
+/// and `led` only that of shards which this host leads. A walk ends at the first shard whose past can still
+/// change here.
 ///
 /// # Errors
 /// The state cannot be read.
@@ -189,8 +193,8 @@ pub fn look_back<'a, T: Table + ?Sized + 'a>(
     Ok(Next::Settle(open.into_inner()))
 }
 
-/// Whether nothing can happen at `at` or before any more, because the shard's own clock is past it. A later instant may
-/// still be that of a write that was proposed and is not applied yet.
+/// Whether nothing can happen at `at` or before any more, because the shard's own clock is past it. A later
+/// instant may still be that of a write that was proposed and is not applied yet.
 fn is_settled(view: &dyn Table, at: Time) -> bool {
     // If the row cannot be read, the read itself will report that.
     group::clock(view).map_or(true, |clock| clock >= at)

@@ -1,8 +1,9 @@
 //! Removing dead entries for good, and what the past says of it afterwards.
 //!
-//! A removal leaves instants at which something is missing. Mostly these are the oldest ones: the directory's `whole_since` rises
-//! behind them. Where only one name loses an old version, its next version is marked instead (`thinned`), and the rest of the
-//! directory stays whole. The K table has the instants of snapshots at which nothing is missing all the same.
+//! A removal leaves instants at which something is missing. Mostly these are the oldest ones: the directory's
+//! `whole_since` rises behind them. Where only one name loses an old version, its next version is marked
+//! instead (`thinned`), and the rest of the directory stays whole. The K table has the instants of snapshots
+//! at which nothing is missing all the same.
 
 use eggs_machine::table::after;
 use eggs_machine::{Table, TableError};
@@ -31,7 +32,8 @@ pub(crate) fn still_needed(message: &str) -> pb::Error {
 }
 
 impl Context<'_, '_> {
-    /// Whether the collector may take an entry (GC-2, GC-4, GC-5, SH-31), as far as this shard can tell. These rules do not apply to a purge.
+    /// Whether the collector may take an entry (GC-2, GC-4, GC-5, SH-31), as far as this shard can tell.
+    /// These rules do not apply to a purge.
     pub fn may_collect(
         &self,
         row: &pb::DeadEdgeRow,
@@ -44,7 +46,8 @@ impl Context<'_, '_> {
         if row.version.is_some_and(|state| state.is_locked(self.lock_date())) {
             return Ok(false);
         }
-        // A janitor of 0.3.0 would take versions. Their policy is inherited, so this shard cannot tell them from other files.
+        // A janitor of 0.3.0 would take versions. Their policy is inherited, so this shard cannot tell them
+        // from other files.
         let may_be_version = row.owned && InodeId(row.target).is_file() && self.meta().level >= LEVEL_NEEDS;
         if may_be_version && !removal.knows_versions {
             return Ok(false);
@@ -71,7 +74,8 @@ impl Context<'_, '_> {
         Ok(file.is_none_or(|file| !is_held(&file, self.time)))
     }
 
-    /// GC-2: an inode stays readable under the names that it had before. Those of other shards the collector asks for.
+    /// GC-2: an inode stays readable under the names that it had before. Those of other shards the collector
+    /// asks for.
     fn has_older_name(&self, row: &pb::DeadEdgeRow, older: &pb::OtherName) -> Result<bool, TableError> {
         let directory = InodeId(older.directory);
         if directory.shard() != self.shard {
@@ -96,7 +100,8 @@ impl Context<'_, '_> {
         if !self.has_past() {
             return Ok(());
         }
-        // No instant had it. If it tells of older versions that were collected, the next version does so from now on.
+        // No instant had it. If it tells of older versions that were collected, the next version does so from
+        // now on.
         if row.created_at == death.died_at.0 && (!row.thinned || self.thin(death)?) {
             return Ok(());
         }
@@ -125,8 +130,8 @@ impl Context<'_, '_> {
         Ok(true)
     }
 
-    /// Snapshots at whose instants nothing is missing can still be read; of other instants before the death that is not certain. With
-    /// `ends_past` the directory is whole only from the death on.
+    /// Snapshots at whose instants nothing is missing can still be read; of other instants before the death
+    /// that is not certain. With `ends_past` the directory is whole only from the death on.
     fn note_missing(
         &mut self,
         death: Death<'_>,
@@ -143,7 +148,8 @@ impl Context<'_, '_> {
         };
         let mut instants = before.instants.clone();
         if removal.pins_read_at != 0 {
-            // Of snapshots that are gone nothing need be known. An order that comes late does not know the newest (GC-5).
+            // Of snapshots that are gone nothing need be known. An order that comes late does not know the
+            // newest (GC-5).
             let is_new = |instant: u64| instant.saturating_add(removal.grace_ns) > removal.pins_read_at;
             instants.retain(|instant| is_new(*instant) || removal.pinned.binary_search(instant).is_ok());
         }
@@ -152,7 +158,8 @@ impl Context<'_, '_> {
         instants.retain(|instant| !(created_at..died_at).contains(instant));
         instants.sort_unstable();
         instants.dedup();
-        // People's purges do not say which snapshots are gone. Beside those of the order there can be as many that are newer.
+        // People's purges do not say which snapshots are gone. Beside those of the order there can be as many
+        // that are newer.
         if instants.len() > 2 * PINS_MAX {
             instants.retain(|instant| removal.pinned.binary_search(instant).is_ok());
         }
@@ -169,7 +176,8 @@ impl Context<'_, '_> {
     }
 }
 
-/// Whether nothing is missing that the directory held at an instant (0: now), but for names that lost old versions.
+/// Whether nothing is missing that the directory held at an instant (0: now), but for names that lost old
+/// versions.
 pub(crate) fn is_whole(
     view: &dyn Table,
     directory: InodeId,

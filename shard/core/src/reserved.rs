@@ -1,7 +1,9 @@
-//! Reserved places: eden files whose blocks have ids and disks before their contents are known (SH-27, ADR 0064).
+//! Reserved places: eden files whose blocks have ids and disks before their contents are known (SH-27, ADR
+//! 0064).
 //!
-//! The places are in the row's `garbage` until LinkEden makes a span of them. So they are erased if the file expires, whatever was written
-//! there, and repairs and drains, which look at spans, do not see them. Instead the leader checks the disks again when the file is linked.
+//! The places are in the row's `garbage` until LinkEden makes a span of them. So they are erased if the file
+//! expires, whatever was written there, and repairs and drains, which look at spans, do not see them. Instead
+//! the leader checks the disks again when the file is linked.
 
 use eggs_machine::Table;
 use eggs_proto::hardware::Pool;
@@ -15,7 +17,8 @@ use crate::eden::check_services;
 use crate::placement::Wanted;
 use crate::{fitting, schema, span, xattrs};
 
-/// What the leader must place. A bucket has no reserved places, because other bytes under the id of an object stop it (BL-13).
+/// What the leader must place. A bucket has no reserved places, because other bytes under the id of an object
+/// stop it (BL-13).
 pub(crate) fn wanted(op: &pb::StartEden, layout: pb::ReservedLayout) -> Result<Wanted<'static>, pb::Error> {
     let pb::ReservedLayout { storage_class, data, parity, .. } = layout;
     if *op != (pb::StartEden { directory: op.directory, reserve: Some(layout), ..Default::default() }) {
@@ -29,7 +32,8 @@ pub(crate) fn wanted(op: &pb::StartEden, layout: pb::ReservedLayout) -> Result<W
     Ok(Wanted::new(storage_class, (data + parity) as usize, RESERVED_BLOCK_BYTES_MAX.into()))
 }
 
-/// Refuses places for a fitted span if another layout fits the drives now. Its writer then learns that one in the usual way.
+/// Refuses places for a fitted span if another layout fits the drives now. Its writer then learns that one in
+/// the usual way.
 pub(crate) fn fitted(
     cluster: &Cluster,
     wanted: Wanted<'static>,

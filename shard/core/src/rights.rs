@@ -1,7 +1,8 @@
 //! What a caller with grants may change (AR-2, ADR 0055). [`crate::read_access`] has what it may read.
 //!
-//! Its [`pb::Reach`] is in the command, and is compared with the rows when the command is applied. A leader that prepares may not have the
-//! rows yet. An inode without a row is left to the operation, which finds nothing to change.
+//! Its [`pb::Reach`] is in the command, and is compared with the rows when the command is applied. A leader
+//! that prepares may not have the rows yet. An inode without a row is left to the operation, which finds
+//! nothing to change.
 
 use eggs_machine::{Table, TableError};
 use eggs_proto::access::{Caller, Role, granted};
@@ -59,7 +60,8 @@ impl Rights<'_> {
             || self.covers(&areas::of(view, InodeId(identity))?.unwrap_or_default()))
     }
 
-    /// For all but the user who has taken it, a lease has ended. For that user it ends with a grant that it has used (AR-4).
+    /// For all but the user who has taken it, a lease has ended. For that user it ends with a grant that it
+    /// has used (AR-4).
     pub fn check_lease(self, view: &dyn Table, lease: u64) -> Result<(), Stop> {
         let row: Option<pb::LeaseRow> = schema::get(view, &schema::lease_key(lease))?;
         let is_granted = |&area: &u64| granted(&self.reach.grants, &[area]) >= Role::Writer;
@@ -179,7 +181,8 @@ impl Context<'_, '_> {
         }
     }
 
-    /// The janitor makes the snapshots of a policy, so the registry's limit for users with grants would not count them (RG-37).
+    /// The janitor makes the snapshots of a policy, so the registry's limit for users with grants would not
+    /// count them (RG-37).
     fn check_snapshot_policy(&self, rights: Rights<'_>, op: &pb::SetRetention) -> Result<(), Stop> {
         let row: Option<pb::DirectoryRow> =
             schema::get(&*self.tx, &schema::directory_key(InodeId(op.directory)))?;
@@ -208,7 +211,8 @@ impl Context<'_, '_> {
         [directory, anchor].into_iter().try_for_each(|anchor| self.check_named(rights, anchor))
     }
 
-    /// A file with the identity of another one would give the right to lock that. Without the claim, a file continues what it replaces.
+    /// A file with the identity of another one would give the right to lock that. Without the claim, a file
+    /// continues what it replaces.
     fn check_identity(
         &self,
         rights: Rights<'_>,

@@ -1,8 +1,8 @@
 //! Keys and rows of a shard's tables.
 //!
-//! A key is a tag byte, then big-endian integers and raw name bytes, so that keys sort as what they
-//! mean. A name holds no zero byte: where something follows it, a zero ends it, and names still sort
-//! by bytes (`"a"` before `"a!"`) because the zero is below all of theirs.
+//! A key is a tag byte, then big-endian integers and raw name bytes, so that keys sort as what they mean. A
+//! name holds no zero byte: where something follows it, a zero ends it, and names still sort by bytes (`"a"`
+//! before `"a!"`) because the zero is below all of theirs.
 //!
 //! ```text
 //! D dir                    DirectoryRow      owner 0: removed
@@ -187,8 +187,8 @@ pub fn blocks_key(service: BlockServiceId, file: InodeId) -> Vec<u8> {
 /// What spans are counted by.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Subject {
-    /// In a key: 0, class, data, parity, `in_domains`, 0, `on_disks`, 0. Each number is one byte. A shape with fields of level 5 has
-    /// 2, `fit`, `is_small`, `on_drives` before that.
+    /// In a key: 0, class, data, parity, `in_domains`, 0, `on_disks`, 0. Each number is one byte. A shape
+    /// with fields of level 5 has 2, `fit`, `is_small`, `on_drives` before that.
     Shape(pb::Shape),
     /// Spans that would be lost with this failure domain. In a key: 1, the domain.
     Domain(u64),

@@ -1,7 +1,7 @@
 //! A directory is removed only by a caller who may end what is set on it (SE-2).
 //!
-//! The leader decides this, because the log does not have the caller's role in the cluster. Its rows have every setting that was
-//! acknowledged before the request.
+//! The leader decides this, because the log does not have the caller's role in the cluster. Its rows have
+//! every setting that was acknowledged before the request.
 
 use eggs_machine::{Table, TableError};
 use eggs_proto::access::Caller;

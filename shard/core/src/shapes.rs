@@ -1,9 +1,10 @@
-//! Counts the spans of files by how they are spread, and lists the files with under-spread ones (SH-24, SH-25). A span counts from its
-//! certification until its file is purged or loses its writer.
+//! Counts the spans of files by how they are spread, and lists the files with under-spread ones (SH-24,
+//! SH-25). A span counts from its certification until its file is purged or loses its writer.
 //!
-//! The shape of a span depends on the failure domains and drives of its disks. `apply` cannot ask the registry, so the leader logs them, and the
-//! W row keeps them. The N rows count by that row, and the U rows name the files. If a disk with blocks gets another domain, the shard
-//! counts again, in steps ([`due`]). So does a shard that has spans when it reaches level 3.
+//! The shape of a span depends on the failure domains and drives of its disks. `apply` cannot ask the
+//! registry, so the leader logs them, and the W row keeps them. The N rows count by that row, and the U rows
+//! name the files. If a disk with blocks gets another domain, the shard counts again, in steps ([`due`]). So
+//! does a shard that has spans when it reaches level 3.
 
 use std::collections::BTreeMap;
 
@@ -116,8 +117,8 @@ impl Context<'_, '_> {
         Ok(schema::get(&*self.tx, schema::DOMAINS_KEY)?.unwrap_or_default())
     }
 
-    /// Takes in the failure domains that the leader has logged. Its map may be older than that of the leader before it, so a disk
-    /// that it lacks keeps its domain while it has blocks.
+    /// Takes in the failure domains that the leader has logged. Its map may be older than that of the leader
+    /// before it, so a disk that it lacks keeps its domain while it has blocks.
     pub fn learn_domains(&mut self, logged: &pb::DiskDomains) -> Result<(), TableError> {
         let hash = logged.digest();
         if !lacks(self.meta(), hash) {
@@ -176,7 +177,8 @@ pub fn due<T: Table + ?Sized>(view: &T, cluster: &Cluster) -> Result<Option<pb::
     Ok(Some(pb::ShardCommand { ops: vec![step], by: String::new(), reach: None, date: 0 }))
 }
 
-/// The counts for the leader's heartbeat. `None` unless they include all files, by the failure domains of `cluster` (SH-25).
+/// The counts for the leader's heartbeat. `None` unless they include all files, by the failure domains of
+/// `cluster` (SH-25).
 ///
 /// # Errors
 /// The state cannot be read.

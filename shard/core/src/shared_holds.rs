@@ -1,7 +1,9 @@
-//! Shared holds: what a leader remembers of the readers that answer from their own memory (HO-9 to HO-12, ADR 0063).
+//! Shared holds: what a leader remembers of the readers that answer from their own memory (HO-9 to HO-12, ADR
+//! 0063).
 //!
-//! Only a reader's lease is a row (`leases/readers`). Renewals, holds and recalls are here, and go when the leader changes. [`changes`]
-//! says which directories a command may change, `flights` has the commands that are not applied yet, and `readers` the holds of one shard.
+//! Only a reader's lease is a row (`leases/readers`). Renewals, holds and recalls are here, and go when the
+//! leader changes. [`changes`] says which directories a command may change, `flights` has the commands that
+//! are not applied yet, and `readers` the holds of one shard.
 //!
 //! A shell calls [`SharedHolds`] like this. `now` is the time of a steady clock, since any beginning.
 //!
@@ -41,7 +43,8 @@ use crate::leases::Effect;
 use crate::rights::Rights;
 use crate::schema::{self, Key};
 
-/// The longest that a leader keeps a write that waits for readers. Then it answers `Busy`, before callers take it for silent.
+/// The longest that a leader keeps a write that waits for readers. Then it answers `Busy`, before callers
+/// take it for silent.
 pub const WRITE_WAIT_MAX: Duration = Duration::from_millis(500);
 /// The holds of all readers on the shards that one store leads. Each takes about 100 bytes.
 pub const HOLDS_MAX: usize = 1 << 20;
@@ -76,7 +79,8 @@ pub enum Wake {
 /// What becomes of a command that is prepared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Admission {
-    /// Propose it in the order of admission, before its shard is read again. Its directories are not granted until it has landed.
+    /// Propose it in the order of admission, before its shard is read again. Its directories are not granted
+    /// until it has landed.
     Propose(Flight),
     /// Log nothing. Prepare it again at [`Wake::Writers`], or at this time.
     Wait(Duration),
@@ -91,7 +95,8 @@ pub struct Flight {
 }
 
 impl SharedHolds {
-    /// Begins to lead a shard, unless that has been done since the last [`SharedHolds::forget`]. `entropy` gives a random number.
+    /// Begins to lead a shard, unless that has been done since the last [`SharedHolds::forget`]. `entropy`
+    /// gives a random number.
     ///
     /// # Errors
     /// The state cannot be read.
@@ -140,7 +145,8 @@ impl SharedHolds {
         }
     }
 
-    /// Grants what can be granted of `share`. The read must follow on the same state. `reach` limits a caller with grants.
+    /// Grants what can be granted of `share`. The read must follow on the same state. `reach` limits a caller
+    /// with grants.
     ///
     /// # Errors
     /// The state cannot be read.
@@ -181,8 +187,8 @@ impl SharedHolds {
         Ok(led.map(|led| pb::Shared { session: led.readers.session(), directories }))
     }
 
-    /// Sets `Attributes.home` in the answer to a read of the present. It takes a look-up for each file, so shards without readers go
-    /// without. `views` is as for the read.
+    /// Sets `Attributes.home` in the answer to a read of the present. It takes a look-up for each file, so
+    /// shards without readers go without. `views` is as for the read.
     ///
     /// # Errors
     /// The state cannot be read.
@@ -213,8 +219,9 @@ impl SharedHolds {
         Some(Homes { shard, changing: led.flights.changing_files() })
     }
 
-    /// Renews a lease and takes in what the request acknowledges. Consensus must have confirmed the leader since the request came.
-    /// Returns for how long to keep the request, unless a [`Wake::Reader`] comes after this call.
+    /// Renews a lease and takes in what the request acknowledges. Consensus must have confirmed the leader
+    /// since the request came. Returns for how long to keep the request, unless a [`Wake::Reader`] comes
+    /// after this call.
     ///
     /// # Errors
     /// `LeaseEnded`, or `NotLeader`.
@@ -239,8 +246,8 @@ impl SharedHolds {
         led.readers.recalls(op.reader.unwrap_or_default())
     }
 
-    /// Decides whether a command may be proposed now, and recalls the holds that are in its way. `command` must have its `reach`, and gets
-    /// the refusals of [`changes::of`]. `writer` is `Write.reader`.
+    /// Decides whether a command may be proposed now, and recalls the holds that are in its way. `command`
+    /// must have its `reach`, and gets the refusals of [`changes::of`]. `writer` is `Write.reader`.
     ///
     /// # Errors
     /// The state cannot be read.
@@ -264,8 +271,8 @@ impl SharedHolds {
         Ok(Admission::Propose(Flight { shard, session: led.readers.session(), number }))
     }
 
-    /// A command was applied, so all that were admitted before it were applied too, or never will be. A shell that does not learn the
-    /// outcome leaves this out.
+    /// A command was applied, so all that were admitted before it were applied too, or never will be. A shell
+    /// that does not learn the outcome leaves this out.
     pub fn landed(&mut self, flight: Flight) {
         let led = self.led.get_mut(&flight.shard);
         if let Some(led) = led.filter(|led| led.readers.session() == flight.session) {
@@ -294,7 +301,8 @@ impl SharedHolds {
         self.led.iter().filter(|(_, led)| led.readers.has_lapsed(now)).map(|(&shard, _)| shard).collect()
     }
 
-    /// The command that ends the leases which have run out. They are never renewed again, so only this leader may propose it, at once.
+    /// The command that ends the leases which have run out. They are never renewed again, so only this leader
+    /// may propose it, at once.
     pub fn expiry(&mut self, shard: ShardId, now: Duration) -> Option<pb::ShardCommand> {
         let end = |lease| {
             let op = Some(pb::write_op::Op::ExpireReaderLease(pb::ExpireReaderLease { lease }));
@@ -335,7 +343,8 @@ impl Led {
     }
 }
 
-/// As in the row of a lease. A revoke gives the user another number, so a reader forgets all that it holds, and takes a new lease.
+/// As in the row of a lease. A revoke gives the user another number, so a reader forgets all that it holds,
+/// and takes a new lease.
 fn user(reach: Option<&pb::Reach>) -> u64 {
     reach.map_or(0, |reach| reach.number)
 }

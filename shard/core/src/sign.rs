@@ -1,5 +1,5 @@
-//! What the leader adds as it answers: certificates, so that no secret is in the log, and where new directories go. A read is
-//! signed as a write is.
+//! What the leader adds as it answers: certificates, so that no secret is in the log, and where new
+//! directories go. A read is signed as a write is.
 
 use bytes::Bytes;
 use eggs_proto::{BlockId, BlockServiceId, InodeId, ServiceError, ShardError, mac, pb};
@@ -10,8 +10,8 @@ use crate::trees::stays;
 /// Signs every placed block of a reply, and says of the parents of new directories where the next ones go.
 ///
 /// # Errors
-/// If the key of a block service is unknown here, because this host has just started or the service is new. The client then repeats
-/// its request, which is answered from its session.
+/// If the key of a block service is unknown here, because this host has just started or the service is new.
+/// The client then repeats its request, which is answered from its session.
 pub fn sign(reply: &mut pb::WriteReply, cluster: &Cluster) -> Result<(), pb::Error> {
     for result in &mut reply.results {
         match &mut result.result {
@@ -57,8 +57,8 @@ fn sign_reserved(blocks: &mut [pb::PlacedBlock], cluster: &Cluster) {
     }
 }
 
-/// Signs the leave to erase every block. One whose service's key is not known stays unsigned: its service is not part of
-/// the cluster any more, or not known here yet.
+/// Signs the leave to erase every block. One whose service's key is not known stays unsigned: its service is
+/// not part of the cluster any more, or not known here yet.
 pub fn sign_garbage(reply: &mut pb::ListGarbageReply, cluster: &Cluster) {
     for garbage in &mut reply.blocks {
         let service = BlockServiceId(garbage.block_service);

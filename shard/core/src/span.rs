@@ -139,7 +139,8 @@ pub(crate) fn combine(a: u32, b: u32, b_size: u64) -> u32 {
     hasher.finalize()
 }
 
-/// CRC-32 of `size` zero bytes. They only shift the register, which begins as all ones and is inverted at the end.
+/// CRC-32 of `size` zero bytes. They only shift the register, which begins as all ones and is inverted at the
+/// end.
 pub(crate) fn crc_of_zeros(size: impl Into<u64>) -> u32 {
     !combine(u32::MAX, 0, size.into())
 }

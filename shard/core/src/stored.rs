@@ -46,8 +46,9 @@ pub(crate) fn list_files(view: &dyn Table, op: &pb::ListFiles) -> Result<pb::Lis
     Ok(reply)
 }
 
-/// Those whose blocks spans have are in an index. Blocks that are being written no span has yet: they are looked for in the
-/// files in writing. So is garbage that may wait for a backup, because its disk is not empty until it is erased (BK-2).
+/// Those whose blocks spans have are in an index. Blocks that are being written no span has yet: they are
+/// looked for in the files in writing. So is garbage that may wait for a backup, because its disk is not
+/// empty until it is erased (BK-2).
 pub(crate) fn list_service_files(
     view: &dyn Table,
     op: &pb::ListServiceFiles,

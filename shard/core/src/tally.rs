@@ -1,9 +1,11 @@
 //! Counts entries as they change (TO-1), and marks the inodes whose totals must be propagated (TO-2).
 //!
-//! A plain file of this shard is counted by the size in its entry. Directories, hard links and files of other shards change without
-//! their entry, so each has a C row with the totals that it last reported ([`crate::totals`]).
+//! A plain file of this shard is counted by the size in its entry. Directories, hard links and files of other
+//! shards change without their entry, so each has a C row with the totals that it last reported
+//! ([`crate::totals`]).
 //!
-//! Operations hold copies of D rows and write them back. So tallies are changed beside them, and go into the rows when the command ends.
+//! Operations hold copies of D rows and write them back. So tallies are changed beside them, and go into the
+//! rows when the command ends.
 
 use bytes::Bytes;
 use eggs_machine::table::{after, prefix_end};

@@ -22,7 +22,8 @@ pub(crate) fn spreads(directory: InodeId, row: &pb::DirectoryRow) -> bool {
     directory == InodeId::ROOT || xattrs::find(&row.xattrs, SPREAD).is_ok()
 }
 
-/// The hint for whoever is about to make a directory in this one. A group that cannot make it alone gives none.
+/// The hint for whoever is about to make a directory in this one. A group that cannot make it alone gives
+/// none.
 pub(crate) fn placing(
     view: &dyn Table,
     directory: InodeId,

@@ -1,7 +1,7 @@
 //! Files whose lenders may be outside an area (AR-5, ADR 0077).
 //!
-//! A reader of a file can fetch all of its lenders. So an area does not open the contents of such a file until the janitor has checked
-//! it. The file's attributes are open all along.
+//! A reader of a file can fetch all of its lenders. So an area does not open the contents of such a file
+//! until the janitor has checked it. The file's attributes are open all along.
 
 use eggs_machine::{ByRef, Table, TableError};
 use eggs_proto::limits::LEVEL_NEEDS;
@@ -22,7 +22,8 @@ impl Context<'_, '_> {
         self.meta().level >= LEVEL_NEEDS
     }
 
-    /// Notes the areas of a lender in a file that is being written. `is_first`: none of its pieces has a lender yet.
+    /// Notes the areas of a lender in a file that is being written. `is_first`: none of its pieces has a
+    /// lender yet.
     pub fn note_lender(&self, row: &mut pb::EdenRow, areas: &[u64], is_first: bool) {
         if is_first && self.checks_areas() {
             row.lenders_areas = areas.to_vec();
@@ -30,9 +31,11 @@ impl Context<'_, '_> {
         row.lenders_areas.retain(|area| areas.contains(area));
     }
 
-    /// The areas of a new file that some lender is not in. Its writer may have chosen the lenders before there was such an area.
+    /// The areas of a new file that some lender is not in. Its writer may have chosen the lenders before
+    /// there was such an area.
     ///
-    /// The writer's own areas are left out. It has its lenders from files that were checked, or by other grants that it could copy from.
+    /// The writer's own areas are left out. It has its lenders from files that were checked, or by other
+    /// grants that it could copy from.
     pub fn areas_to_check(&self, areas: &[u64], written: &pb::EdenRow) -> Vec<u64> {
         if written.lenders.is_empty() || !self.checks_areas() {
             return Vec::new();
@@ -44,8 +47,8 @@ impl Context<'_, '_> {
         areas.iter().copied().filter(|area| !is_safe(area)).collect()
     }
 
-    /// Whether this shard sees by itself that all lenders of a file are in an area. A check meets a purged lender only by its
-    /// borrowers, so the janitor must look at those.
+    /// Whether this shard sees by itself that all lenders of a file are in an area. A check meets a purged
+    /// lender only by its borrowers, so the janitor must look at those.
     pub fn has_lenders_in(&self, row: &pb::FileRow, area: u64) -> Result<bool, TableError> {
         if row.lenders.len() > LOOKED_UP_MAX {
             return Ok(false);

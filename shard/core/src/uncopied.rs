@@ -1,7 +1,7 @@
 //! The files with spans that no bucket has: what a backup in a bucket still lacks (BK-6).
 //!
-//! There is no index of them, because every cluster would pay for it. The listing reads the rows of all files, and the spans only of those
-//! that have changed.
+//! There is no index of them, because every cluster would pay for it. The listing reads the rows of all
+//! files, and the spans only of those that have changed.
 
 use eggs_machine::{Table, TableError};
 use eggs_proto::limits::LEVEL_NEEDS;
@@ -14,15 +14,16 @@ use crate::schema::{self, ShardTable};
 /// Rows of files and spans that one page reads, so that it takes a few milliseconds.
 pub(crate) const ROWS_MAX: usize = 4096;
 
-/// `since`, or 0 if the rows may not show all changes from then on. They do only from level 4, which a shard gets later than its cluster.
+/// `since`, or 0 if the rows may not show all changes from then on. They do only from level 4, which a shard
+/// gets later than its cluster.
 pub(crate) fn recorded_since(view: &dyn Table, since: u64) -> Result<u64, Stop> {
     let meta = read_meta(view)?;
     let is_recorded = meta.level >= LEVEL_NEEDS && since > meta.expiries_since;
     Ok(if is_recorded { since } else { 0 })
 }
 
-/// Whether a file was published or has got other spans at `since` or later, and has a span that is only on disks. It counts the spans
-/// that it reads in `rows`.
+/// Whether a file was published or has got other spans at `since` or later, and has a span that is only on
+/// disks. It counts the spans that it reads in `rows`.
 pub(crate) fn is_listed(
     view: &dyn Table,
     (file, row): (InodeId, &pb::FileRow),

@@ -1,6 +1,7 @@
 //! Entries as versions of S3 keys (ADR 0080): finding one, and what its state becomes under a new name.
 //!
-//! A shard does not know whether a directory has versioning, because that is inherited. It only stores what the entries say.
+//! A shard does not know whether a directory has versioning, because that is inherited. It only stores what
+//! the entries say.
 
 use eggs_machine::TableError;
 use eggs_proto::limits::LEVEL_NEEDS;
@@ -153,15 +154,16 @@ impl Context<'_, '_> {
         }
     }
 
-    /// Whether an object has the name. One that a transaction has locked may have been moved away already, so that is refused.
+    /// Whether an object has the name. One that a transaction has locked may have been moved away already, so
+    /// that is refused.
     pub fn has_object(&self, directory: InodeId, name: &[u8]) -> Result<bool, Stop> {
         let Some(row) = self.edge(directory, name)?.filter(is_object) else { return Ok(false) };
         not_locked(&row, name, TransactionId(0))?;
         Ok(true)
     }
 
-    /// The state of `moved` after a rename that replaces `replaced`. Between the names of one key it stays the same version, unless that
-    /// would put it below the version that it replaces.
+    /// The state of `moved` after a rename that replaces `replaced`. Between the names of one key it stays
+    /// the same version, unless that would put it below the version that it replaces.
     pub fn state_after_rename(
         &self,
         op: &pb::Rename,

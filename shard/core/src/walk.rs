@@ -11,11 +11,12 @@ use crate::{holds, past, read, removal, schema, trees};
 
 /// Resolves the components, and those of the second walk; `views` gives the state of the shards led here.
 ///
-/// A walk ends at the first inode whose shard is not led here; the caller goes on there.
-/// Policies are the ones of now, also when the walk looks at the past. `cluster`: as this host knows it.
+/// A walk ends at the first inode whose shard is not led here; the caller goes on there. Policies are the
+/// ones of now, also when the walk looks at the past. `cluster`: as this host knows it.
 ///
 /// # Errors
-/// The inner error refuses the request; the outer says that the state cannot be read. A second walk that is refused has no answer.
+/// The inner error refuses the request; the outer says that the state cannot be read. A second walk that is
+/// refused has no answer.
 pub fn walk<'a, T: Table + ?Sized + 'a>(
     views: impl Fn(ShardId) -> Option<&'a T>,
     walk: &pb::Walk,

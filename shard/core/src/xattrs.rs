@@ -24,7 +24,8 @@ pub(crate) fn change(
     xattrs::set(xattrs, set).map_err(refused)
 }
 
-/// In the words of 0.1.0: replicas keep refusals in their rows, so one that is upgraded has to say the same as the others.
+/// In the words of 0.1.0: replicas keep refusals in their rows, so one that is upgraded has to say the same
+/// as the others.
 fn refused(error: XattrError) -> pb::Error {
     match error {
         XattrError::Name => ShardError::InvalidName.with("extended attribute"),

@@ -1,4 +1,5 @@
-//! Answers reads. A long read of one shard runs on a worker, on the state that the shard had when the read was confirmed.
+//! Answers reads. A long read of one shard runs on a worker, on the state that the shard had when the read
+//! was confirmed.
 
 use std::sync::Arc;
 
@@ -13,8 +14,8 @@ use eggs_shard_core::{Cluster, leases, read_access, totals};
 
 use super::{Granting, Handler, Reach, internal};
 
-/// The most looks at the past for one request. One may have to wait for the instant, one for the shard to start, one has shards settled,
-/// and the next one is answered, unless the replica here goes away.
+/// The most looks at the past for one request. One may have to wait for the instant, one for the shard to
+/// start, one has shards settled, and the next one is answered, unless the replica here goes away.
 const LOOKS_MAX: usize = 8;
 
 /// A read, with all that it needs on any thread.
@@ -206,7 +207,8 @@ impl Read {
     }
 }
 
-/// `cluster` is the one that the read has seen, so an object gets leave only if it was known to be one (BK-2).
+/// `cluster` is the one that the read has seen, so an object gets leave only if it was known to be one
+/// (BK-2).
 fn signed(mut answer: Answer, cluster: &Cluster) -> Answer {
     match &mut answer {
         Answer::ListGarbage(garbage) => eggs_shard_core::sign_garbage(garbage, cluster),

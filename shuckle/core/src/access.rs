@@ -1,7 +1,7 @@
 //! Who is let in: what a caller may ask for, whether the cluster is closed, and which passes are good.
 //!
-//! The registry counts epochs, and every port accepts the passes of the last four ([`eggs_proto::pass`]). So the number of
-//! a removed user must be on a list only until its last pass has ended (RG-25).
+//! The registry counts epochs, and every port accepts the passes of the last four ([`eggs_proto::pass`]). So
+//! the number of a removed user must be on a list only until its last pass has ended (RG-25).
 
 use eggs_machine::{Table, TableError, Tx};
 use eggs_proto::limits::{EPOCH, LEVEL_AREAS, LEVEL_NEEDS};
@@ -95,7 +95,8 @@ pub(crate) fn access_of(meta: &pb::RegistryMetaRow) -> pb::Access {
     pb::Access { closed: meta.closed, epoch: meta.epoch, removed }
 }
 
-/// How many could get in, about: `now` is not the time by which invitations end. Only the service knows who speaks plain text.
+/// How many could get in, about: `now` is not the time by which invitations end. Only the service knows who
+/// speaks plain text.
 pub(crate) fn access_counts(view: &dyn Table, now: Time) -> Result<pb::AccessCounts, TableError> {
     let number = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
     let users = schema::count_users(view)?;
@@ -132,8 +133,8 @@ pub(crate) fn close(tx: &mut Tx<'_>) -> Result<Reply, Stop> {
 
 /// Ends the passes of the oldest epoch, and forgets the removed users that have no pass left.
 ///
-/// After an old backup was restored, this goes up by more than one. Passes of any epoch up to the new one may be in use then, so the
-/// numbers of all removed users stay on the list until those have ended.
+/// After an old backup was restored, this goes up by more than one. Passes of any epoch up to the new one may
+/// be in use then, so the numbers of all removed users stay on the list until those have ended.
 pub(crate) fn raise_epoch(tx: &mut Tx<'_>, op: pb::RaiseEpoch) -> Result<Reply, Stop> {
     let mut meta = schema::meta(tx)?.ok_or_else(founding)?;
     if op.epoch > meta.epoch {
@@ -161,7 +162,8 @@ impl Health {
         self.epoch_seen = self.epoch_seen.max(epoch);
     }
 
-    /// The next epoch, if the present one is over, or if a pass is of a later one. Open clusters stay in theirs.
+    /// The next epoch, if the present one is over, or if a pass is of a later one. Open clusters stay in
+    /// theirs.
     pub(crate) fn next_epoch(
         &mut self,
         view: &dyn Table,

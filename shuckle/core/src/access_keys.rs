@@ -1,7 +1,7 @@
 //! Access keys, with which programs act as a user through S3 (RG-36).
 //!
-//! A signature of S3 can be checked only with the secret itself, so a hash would not do. The secret follows from the key's id and the
-//! cluster secret, and no row, log or snapshot has it.
+//! A signature of S3 can be checked only with the secret itself, so a hash would not do. The secret follows
+//! from the key's id and the cluster secret, and no row, log or snapshot has it.
 
 use eggs_machine::{ByRef, Table, TableError, Tx};
 use eggs_proto::access::Role;
@@ -103,8 +103,8 @@ pub fn access_key_secret(cluster_secret: &[u8; 32], id: &str) -> String {
     blake3::keyed_hash(&key, id.as_bytes()).to_hex()[..2 * SECRET_BYTES].to_owned()
 }
 
-/// The answer to a gateway. As with [`get_pass`](users::get_pass), only a leader that the others have confirmed may be asked. The pass is
-/// of `epoch` at least.
+/// The answer to a gateway. As with [`get_pass`](users::get_pass), only a leader that the others have
+/// confirmed may be asked. The pass is of `epoch` at least.
 ///
 /// # Errors
 /// If the table cannot be read.

@@ -1,6 +1,8 @@
-//! What the registry keeps of a user beside its rights: a uid and gid, when it expires (RG-41), and its last use.
+//! What the registry keeps of a user beside its rights: a uid and gid, when it expires (RG-41), and its last
+//! use.
 //!
-//! Ports compare no pass with a clock (WI-10). So the leader logs that a time is over, and that ends the passes as a revoke does.
+//! Ports compare no pass with a clock (WI-10). So the leader logs that a time is over, and that ends the
+//! passes as a revoke does.
 
 use eggs_machine::{Table, TableError, Tx};
 use eggs_proto::limits::{LEVEL_NEEDS, USERS_MAX};
@@ -83,7 +85,8 @@ pub(crate) fn expire(tx: &mut Tx<'_>, time: Time) -> Result<Reply, Stop> {
     access::put(tx, &meta)
 }
 
-/// Stores the uses that ride on the command for a new epoch, so that they need no entry of their own in the log.
+/// Stores the uses that ride on the command for a new epoch, so that they need no entry of their own in the
+/// log.
 pub(crate) fn store_uses(tx: &mut Tx<'_>, used: Vec<pb::User>) -> Result<(), TableError> {
     for pb::User { name, used_at, .. } in used {
         if let Some(user) =

@@ -20,7 +20,8 @@ const LISTED_FOR: Duration = ACTIVITY_PERIOD.saturating_add(Duration::from_secs(
 // One answer has all reports: three texts of each, and numbers that take less than a fourth.
 const _: () = assert!(CLIENTS_MAX * 4 * MOUNT_TEXT_BYTES_MAX <= MESSAGE_BYTES_MAX);
 
-/// The last report of each client with its time, by user and client: a user cannot replace the report of another.
+/// The last report of each client with its time, by user and client: a user cannot replace the report of
+/// another.
 #[derive(Debug, Default)]
 pub(crate) struct Activities {
     reports: BTreeMap<(String, u64), (pb::Activity, Time)>,

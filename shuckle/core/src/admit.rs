@@ -21,8 +21,9 @@ pub struct Admitted {
     pub write: WriteId,
 }
 
-/// Checks a request of `caller` (RG-8, RG-17). `cluster` is that of the host, once it is known. `observe` takes in the caller's time. If
-/// that is too far ahead to be believed, the request goes on without it, because the registry protects no instants.
+/// Checks a request of `caller` (RG-8, RG-17). `cluster` is that of the host, once it is known. `observe`
+/// takes in the caller's time. If that is too far ahead to be believed, the request goes on without it,
+/// because the registry protects no instants.
 ///
 /// # Errors
 /// The answer to a request that is refused.

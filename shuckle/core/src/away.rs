@@ -26,7 +26,8 @@ impl Health {
         }
     }
 
-    /// Gives the disks that are away their outlooks, while the janitor that has reported them is alive and chosen.
+    /// Gives the disks that are away their outlooks, while the janitor that has reported them is alive and
+    /// chosen.
     pub(crate) fn add_outlooks(&self, map: &mut pb::ClusterMapReply) {
         if map.janitor.as_ref().is_some_and(|janitor| janitor.alive && janitor.boot == self.outlooks.boot) {
             for info in map.block_services.iter_mut().filter(|info| is_away(info)) {
@@ -60,7 +61,8 @@ pub fn awaits_decision(info: &pb::BlockServiceInfo) -> bool {
     info.repair.is_some_and(|outlook| outlook.hold() != pb::RepairHold::None)
 }
 
-/// When the repair of these disks begins, or why it does not. `None` if none of them is away, and until the janitor has reported.
+/// When the repair of these disks begins, or why it does not. `None` if none of them is away, and until the
+/// janitor has reported.
 pub fn outlook(map: &pb::ClusterMapReply, disks: &[&pb::BlockServiceInfo]) -> Option<String> {
     if !disks.iter().any(|info| is_away(info) && !flags::is_bucket(info.flags)) || map.listening {
         return None;

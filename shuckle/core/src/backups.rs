@@ -1,6 +1,7 @@
 //! The registry's part in backups.
 //!
-//! - `rows` reads what a backup has of the registry. [`restored`](crate::restored) makes a new registry of that.
+//! - `rows` reads what a backup has of the registry. [`restored`](crate::restored) makes a new registry of
+//!   that.
 //! - `settings` stores what people ask for.
 //! - `reports` passes on what the chosen janitor reports.
 //! - `summary` says from the map how old each backup is, for all who show that.

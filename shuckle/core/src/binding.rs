@@ -1,8 +1,9 @@
 //! Logins and invitations end with the cluster secret under which they were made (RG-27).
 //!
-//! People replace the secret when others may have read it. With the old one, those others may have made a login or an invitation for
-//! themselves, and either would get them the new secret. So the registry knows the secret of a login, and the number of an invitation, by a
-//! hash that also depends on the cluster's certificate authority. The authority follows from the cluster secret.
+//! People replace the secret when others may have read it. With the old one, those others may have made a
+//! login or an invitation for themselves, and either would get them the new secret. So the registry knows the
+//! secret of a login, and the number of an invitation, by a hash that also depends on the cluster's
+//! certificate authority. The authority follows from the cluster secret.
 
 use bytes::Bytes;
 use eggs_proto::pb::GetAccessKey;
@@ -10,8 +11,8 @@ use eggs_proto::pb::registry_request::Op;
 
 use crate::validate::{HASH_BYTES, SHOWN_SECRET_BYTES_MAX};
 
-/// Binds a request that makes or shows a login or an invitation to the cluster's `authority`. Call this once for each request, before the
-/// registry decides about it.
+/// Binds a request that makes or shows a login or an invitation to the cluster's `authority`. Call this once
+/// for each request, before the registry decides about it.
 pub fn bind_to_secret(op: &mut Op, authority: &[u8; 32]) {
     match op {
         Op::AddUser(op) => bind_hash(&mut op.secret_hash, authority),
@@ -38,8 +39,8 @@ fn bind_shown(shown: &mut Bytes, authority: &[u8; 32]) {
     }
 }
 
-/// The request has the hash of what will be shown later. It gets the hash of what [`bind_shown`] will make of that. If it is malformed, it
-/// stays as it is, and the registry refuses it.
+/// The request has the hash of what will be shown later. It gets the hash of what [`bind_shown`] will make of
+/// that. If it is malformed, it stays as it is, and the registry refuses it.
 fn bind_hash(hash: &mut Bytes, authority: &[u8; 32]) {
     if hash.len() == HASH_BYTES {
         let bound = bound(hash, authority);

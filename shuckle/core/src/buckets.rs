@@ -1,4 +1,5 @@
-//! Buckets as block services. A bucket has no state on a host, so several hosts may serve it: the exception to RG-3.
+//! Buckets as block services. A bucket has no state on a host, so several hosts may serve it: the exception
+//! to RG-3.
 //!
 //! The map has the address of one host that reaches it, as for a disk, and lists the others beside it.
 
@@ -39,7 +40,8 @@ impl BucketHosts {
 }
 
 impl Health {
-    /// RG-3: a bucket may move to another address, but not while a host serves it at the old one. Each would lack what the other gets.
+    /// RG-3: a bucket may move to another address, but not while a host serves it at the old one. Each would
+    /// lack what the other gets.
     pub(crate) fn one_bucket(
         &self,
         view: &dyn Table,
@@ -91,7 +93,8 @@ impl Health {
     }
 }
 
-/// Refuses a new block service that does not fit the others. Spans in a bucket have no parity, so no disk may have its class.
+/// Refuses a new block service that does not fit the others. Spans in a bucket have no parity, so no disk may
+/// have its class.
 pub(crate) fn admit(view: &dyn Table, new: &pb::BlockServiceReport) -> Result<(), Stop> {
     if new.storage_class != u32::from(CLASS_CLOUD) {
         return Ok(());

@@ -1,4 +1,5 @@
-//! The caches that hosts serve to their peers. They are known only from their heartbeats, and a caller sees those of its own login (CA-4).
+//! The caches that hosts serve to their peers. They are known only from their heartbeats, and a caller sees
+//! those of its own login (CA-4).
 
 use std::collections::BTreeMap;
 
@@ -14,7 +15,8 @@ use crate::{schema, validate};
 /// The most caches of all logins, and of one.
 const CACHES_MAX: usize = 16_384;
 const OF_GROUP_MAX: usize = 4096;
-/// The group of everybody in an open cluster. It must not be that of the operators after the cluster is closed.
+/// The group of everybody in an open cluster. It must not be that of the operators after the cluster is
+/// closed.
 const OPEN: u64 = u64::MAX;
 /// The group of those who have the cluster secret, or run its daemons. The numbers of users begin with 1.
 const OPERATORS: u64 = 0;

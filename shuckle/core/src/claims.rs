@@ -1,9 +1,10 @@
 //! Handles stores and disks that claim a place which another process may still have.
 //!
-//! A store or disk that registers from another address than before has either moved, or is a copy of one that still
-//! runs. The two look the same until the process at the old address speaks again (then there is a copy), or has been
-//! silent for [`STALE_AFTER`] (then it has moved). A copy is refused for good (`Conflict`). Before that is known, the
-//! caller must wait (`MayStillRun`). So a cluster whose hosts all have new addresses starts by itself.
+//! A store or disk that registers from another address than before has either moved, or is a copy of one that
+//! still runs. The two look the same until the process at the old address speaks again (then there is a
+//! copy), or has been silent for [`STALE_AFTER`] (then it has moved). A copy is refused for good
+//! (`Conflict`). Before that is known, the caller must wait (`MayStillRun`). So a cluster whose hosts all
+//! have new addresses starts by itself.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,9 @@
 //! The keeper of quotas: it gives shards and the coordinator credit for what they add to a tree (ADR 0076).
 //!
-//! For each quota it has an *estimate*: the last exact count, plus all credit that had not ended when that count began. It grants while
-//! the estimate stays under the quota's ceiling (QU-1). Only a count lowers the estimate, and only one that began after the write was asked
-//! for refuses it (QU-2). All of this is in the leader's memory.
+//! For each quota it has an *estimate*: the last exact count, plus all credit that had not ended when that
+//! count began. It grants while the estimate stays under the quota's ceiling (QU-1). Only a count lowers the
+//! estimate, and only one that began after the write was asked for refuses it (QU-2). All of this is in the
+//! leader's memory.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,7 +18,8 @@ use eggs_proto::{InodeId, Message, RegistryError, ServiceError, Time, pb};
 use crate::machine::Stop;
 use crate::{Health, schema};
 
-/// Credit that ends within one such step is booked together, a whole step late: a command's instant is a little after its leader's check.
+/// Credit that ends within one such step is booked together, a whole step late: a command's instant is a
+/// little after its leader's check.
 const STEP_NS: u64 = 100_000_000;
 /// Of one quota. Beyond this, the oldest are joined.
 const BOOKINGS_MAX: usize = 64;
@@ -32,7 +34,8 @@ const SPARE_PARTS: u64 = 16;
 const SPARE_MAX: Amount = Amount { bytes: 256 << 20, entries: 4096 };
 /// A tree in use is counted this often, to find what has grown without credit.
 const COUNT_EVERY: Duration = Duration::from_secs(30);
-/// Writers wait for the successor of a count of this age, but for no longer than [`PATIENCE`]: a shard may be away.
+/// Writers wait for the successor of a count of this age, but for no longer than [`PATIENCE`]: a shard may be
+/// away.
 const OUTDATED_AFTER: Duration = Duration::from_secs(60);
 const PATIENCE: Duration = Duration::from_secs(5);
 
@@ -218,7 +221,8 @@ impl Keeper {
         }
     }
 
-    /// A directory that the caller must count, including every change up to `now`. Then it calls [`Keeper::end_count`].
+    /// A directory that the caller must count, including every change up to `now`. Then it calls
+    /// [`Keeper::end_count`].
     pub fn begin_count(&mut self, op: &pb::TakeCredit, now: Time) -> Option<InodeId> {
         if now < self.opens_at || self.counts >= COUNTS_MAX {
             return None;
@@ -261,7 +265,8 @@ impl Health {
     }
 }
 
-/// The command that makes the map say that there are quotas. `None`: it does so already, or the cluster's level is too low.
+/// The command that makes the map say that there are quotas. `None`: it does so already, or the cluster's
+/// level is too low.
 ///
 /// # Errors
 /// If the table cannot be read.

@@ -1,10 +1,12 @@
 //! Finds hosts that run and do not reach each other (RG-30).
 //!
-//! There are two signs. A store reports the stores of its groups from which nothing arrives. And a daemon that does not reach the leader
-//! of the registry has its heartbeats passed on, which is the only sign for a host that has nothing but disks.
+//! There are two signs. A store reports the stores of its groups from which nothing arrives. And a daemon
+//! that does not reach the leader of the registry has its heartbeats passed on, which is the only sign for a
+//! host that has nothing but disks.
 //!
-//! A host that dies, hangs or starts gives the same signs for some seconds. So a sign counts only when it has lasted for [`CUT_AFTER`],
-//! while the heartbeats of both hosts kept coming. A new leader has seen no sign for that long, so it only suspects a cut.
+//! A host that dies, hangs or starts gives the same signs for some seconds. So a sign counts only when it has
+//! lasted for [`CUT_AFTER`], while the heartbeats of both hosts kept coming. A new leader has seen no sign
+//! for that long, so it only suspects a cut.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,7 +20,8 @@ use crate::validate;
 
 /// A store that is silent for this long is away, so no shorter silence looks like a cut.
 const CUT_AFTER: Duration = STALE_AFTER;
-/// The longest time that a new leader suspects a cut: it waits for the first heartbeats, then watches a sign for `CUT_AFTER`.
+/// The longest time that a new leader suspects a cut: it waits for the first heartbeats, then watches a sign
+/// for `CUT_AFTER`.
 pub const SUSPECTING_MAX: Duration = STALE_AFTER.saturating_mul(3);
 /// Cuts in the map.
 const CUTS_MAX: usize = 64;
@@ -78,7 +81,8 @@ impl Health {
         }
     }
 
-    /// Takes in that such a request has come from its daemon itself. A busy leader misses some heartbeats, which are then passed on.
+    /// Takes in that such a request has come from its daemon itself. A busy leader misses some heartbeats,
+    /// which are then passed on.
     pub fn came_directly(&mut self, op: &Op) {
         if let Some((address, _)) = sender(op) {
             self.detours.0.remove(address);

@@ -1,7 +1,7 @@
 //! The record of blocks that were reported as missing or corrupt (RG-45).
 //!
-//! From level 6 on, each such block has a row, and the row of its disk counts them. Below that level, [`crate::health`] keeps the reports in
-//! the leader's memory.
+//! From level 6 on, each such block has a row, and the row of its disk counts them. Below that level,
+//! [`crate::health`] keeps the reports in the leader's memory.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -114,8 +114,9 @@ pub(crate) fn update(tx: &mut Tx<'_>, time: Time, op: &pb::ListBadBlocks) -> Res
     Ok(Reply::ListBadBlocks(pb::ListBadBlocksReply { blocks }))
 }
 
-/// Lists up to `limit` damaged blocks. A disk's blocks are never split between two lists. The list starts at the disk `from`, and wraps
-/// around after the last disk. If more blocks remain, this also returns the disk at which the next list should start.
+/// Lists up to `limit` damaged blocks. A disk's blocks are never split between two lists. The list starts at
+/// the disk `from`, and wraps around after the last disk. If more blocks remain, this also returns the disk
+/// at which the next list should start.
 pub(crate) fn list(
     view: &dyn Table,
     from: BlockServiceId,

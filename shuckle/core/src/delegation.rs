@@ -1,5 +1,5 @@
-//! What users manage without an admin of the cluster: their own access keys, and the grants in the directories whose admins they are
-//! (RG-42).
+//! What users manage without an admin of the cluster: their own access keys, and the grants in the
+//! directories whose admins they are (RG-42).
 //!
 //! They leave half of each table to the cluster's admins.
 
@@ -30,7 +30,8 @@ pub(crate) fn bind(op: &mut Op, caller: &Caller) {
     }
 }
 
-/// The secret of a key follows from its id. A user who could choose the id would learn the secret of a removed key of somebody else.
+/// The secret of a key follows from its id. A user who could choose the id would learn the secret of a
+/// removed key of somebody else.
 fn own_id(user: &str, asked: &str) -> String {
     let hash =
         blake3::derive_key("EggsFS 2026-12-31 ids of own access keys", format!("{user}:{asked}").as_bytes());
@@ -52,7 +53,8 @@ pub(crate) fn check(view: &dyn Table, op: &Op, caller: &Caller) -> Result<(), St
     }
 }
 
-/// Returns the row of the caller, if `name` is its name. Its pass may be a few seconds older than a new user with that name.
+/// Returns the row of the caller, if `name` is its name. Its pass may be a few seconds older than a new user
+/// with that name.
 fn check_own(view: &dyn Table, name: &str, caller: &Caller) -> Result<pb::UserRow, Stop> {
     let row = if caller.user() == Some(name) { schema::user(view, name)? } else { None };
     let why =

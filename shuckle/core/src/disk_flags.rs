@@ -56,7 +56,8 @@ fn write_off(row: &mut pb::BlockServiceRow) {
 }
 
 fn change_for_admin(row: &mut pb::BlockServiceRow, op: &pb::SetFlags, time: Time) {
-    // The janitor forgets the garbage of such a disk while it is silent, so the disk may have blocks that no file needs.
+    // The janitor forgets the garbage of such a disk while it is silent, so the disk may have blocks that no
+    // file needs.
     if row.flags & op.clear & DECOMMISSIONED != 0 {
         disk_scrubs::start(row, pb::ScrubReason::Returned, time);
     }

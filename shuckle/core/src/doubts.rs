@@ -1,4 +1,5 @@
-//! Finds the doubts that heartbeats show, and logs what ends them (RG-43, ADR 0085). [`eggs_proto::doubt`] says what waits meanwhile.
+//! Finds the doubts that heartbeats show, and logs what ends them (RG-43, ADR 0085). [`eggs_proto::doubt`]
+//! says what waits meanwhile.
 
 use std::time::Duration;
 
@@ -19,7 +20,8 @@ use crate::machine::{Stop, conflict, founding};
 use crate::stores::StoreHealth;
 use crate::{SharedMap, level, list_pins, locked, schema};
 
-/// Clocks that were set back by no more than this are believed once they have settled. That covers a hardware clock in local time.
+/// Clocks that were set back by no more than this are believed once they have settled. That covers a hardware
+/// clock in local time.
 const SET_BACK_MAX: Duration = Duration::from_secs(24 * 3600);
 /// A bucket tells a running cluster from an image of it that is older than this.
 const REIGN_INTERVAL: Duration = Duration::from_secs(300);
@@ -98,7 +100,8 @@ impl Health {
         self.next_reign(view, &meta, now)
     }
 
-    /// A rest cannot be told from a clock that is ahead. So locks wait for the longest one, until a time service vouches for the clocks.
+    /// A rest cannot be told from a clock that is ahead. So locks wait for the longest one, until a time
+    /// service vouches for the clocks.
     fn next_clock_note(
         &mut self,
         view: &dyn Table,
@@ -147,7 +150,8 @@ impl Health {
         Ok(is_due.then_some(Command::NoteReign(is_new)))
     }
 
-    /// What the clocks show, if their leap may be right and has lasted. A virtual machine that was paused makes such a leap.
+    /// What the clocks show, if their leap may be right and has lasted. A virtual machine that was paused
+    /// makes such a leap.
     fn settled_leap(&mut self, now: Time) -> Option<Time> {
         let leap = self.leap_seconds(now);
         let is_same = |(known, _): &(i64, Time)| known.abs_diff(leap) <= STEP_MAX.as_secs();

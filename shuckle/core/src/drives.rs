@@ -1,5 +1,5 @@
-//! Tells from the devices that hosts report which disks share a drive, and which are slow. Also keeps the number of losses that people
-//! have chosen (ADR 0084).
+//! Tells from the devices that hosts report which disks share a drive, and which are slow. Also keeps the
+//! number of losses that people have chosen (ADR 0084).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +20,8 @@ const SLOW_FACTOR: u32 = 5;
 /// … and at least this long. Below that, differences are those between good drives.
 const SLOW_MICROS_MIN: u32 = 20_000;
 
-/// Gives the disks of a map their drives, and those of `eggsctl up` their failure domains. `stored` has the last known device of each.
+/// Gives the disks of a map their drives, and those of `eggsctl up` their failure domains. `stored` has the
+/// last known device of each.
 pub fn arrange(disks: &mut [pb::BlockServiceInfo], stored: &BTreeMap<u64, u64>) {
     let mut disks = disks.iter_mut().filter(|disk| !flags::is_bucket(disk.flags)).collect::<Vec<_>>();
     // The oldest disk stands for its drive, so that a new one changes nothing for the others.
@@ -62,8 +63,8 @@ fn is_domain_of_up(domain: &str) -> bool {
     domain.strip_prefix("disk-").is_some_and(|number| number.len() >= 2 && number.parse::<u32>().is_ok())
 }
 
-/// Divides the space that several processes share, such as containers on one machine. Each has reported equal parts of all of it.
-/// `pool_of` gives the pool that a disk has reported, or 0.
+/// Divides the space that several processes share, such as containers on one machine. Each has reported equal
+/// parts of all of it. `pool_of` gives the pool that a disk has reported, or 0.
 pub(crate) fn divide_shared_space(disks: &mut [pb::BlockServiceInfo], pool_of: impl Fn(u64) -> u64) {
     let mut pools = BTreeMap::<u64, Vec<&mut pb::BlockServiceInfo>>::new();
     for disk in disks.iter_mut().filter(|disk| disk.flags & (flags::STALE | flags::LOST) == 0) {
@@ -103,8 +104,8 @@ pub(crate) fn are_stored(view: &dyn Table) -> Result<bool, Stop> {
     Ok(schema::meta(view)?.is_some_and(|meta| meta.level >= LEVEL_DRIVES))
 }
 
-/// A device gets another number when its machine restarts. Gives that also to those of its disks that do not report one, because they are
-/// lost or not open yet. Call this before the reports are stored.
+/// A device gets another number when its machine restarts. Gives that also to those of its disks that do not
+/// report one, because they are lost or not open yet. Call this before the reports are stored.
 pub(crate) fn follow_restart(tx: &mut Tx<'_>, op: &pb::PutBlockServices) -> Result<(), Stop> {
     let mut renumbered = BTreeMap::new();
     for report in op.block_services.iter().filter(|report| report.device != 0) {

@@ -1,4 +1,5 @@
-//! Follows what heartbeats prove about a disk: that it works again after a write-off, or that it is an older copy of itself (RG-46).
+//! Follows what heartbeats prove about a disk: that it works again after a write-off, or that it is an older
+//! copy of itself (RG-46).
 
 use std::time::Duration;
 
@@ -7,7 +8,8 @@ use eggs_proto::{Time, flags, pb};
 
 use crate::disk_scrubs;
 
-/// A changed counter is logged with every heartbeat in a cluster of fewer disks than this, and a second later for each multiple of it.
+/// A changed counter is logged with every heartbeat in a cluster of fewer disks than this, and a second later
+/// for each multiple of it.
 const DISKS_PER_SECOND: usize = 50;
 const COUNTER_LOGGED_WITHIN: Duration = Duration::from_secs(60);
 
@@ -22,7 +24,8 @@ pub(crate) fn went_back(before: Option<pb::DiskCounter>, now: Option<pb::DiskCou
         .is_some_and(|(before, now)| now.opening != before.opening && now.at_opening < before.value)
 }
 
-/// Whether the row must learn of this report. It was last logged `ago`, and the cluster has this many `disks`.
+/// Whether the row must learn of this report. It was last logged `ago`, and the cluster has this many
+/// `disks`.
 pub(crate) fn is_worth_logging(
     row: &pb::BlockServiceRow,
     report: &pb::BlockServiceReport,

@@ -1,4 +1,5 @@
-//! Exports: directories that the janitor mirrors to buckets, each with the instant up to which its bucket is complete.
+//! Exports: directories that the janitor mirrors to buckets, each with the instant up to which its bucket is
+//! complete.
 
 use eggs_machine::{Table, TableError, Tx};
 use eggs_proto::limits::{LEVEL_NEEDS, LEVEL_TIERS, PATH_BYTES_MAX};
@@ -45,7 +46,8 @@ pub(crate) fn list(view: &dyn Table) -> Result<Reply, Stop> {
     Ok(Reply::Exports(pb::Exports { exports: schema::exports(view)? }))
 }
 
-/// The exports for the map. Those that work are left out, since each of their rounds would change its version.
+/// The exports for the map. Those that work are left out, since each of their rounds would change its
+/// version.
 pub(crate) fn behind(view: &dyn Table) -> Result<Vec<pb::Export>, TableError> {
     let mut exports = schema::exports(view)?;
     exports.retain(|export| !export.problem.is_empty() || export.complete_at == 0);
@@ -68,7 +70,8 @@ fn reported(known: pb::Export, report: pb::Export, level: u32) -> pb::Export {
     pb::Export { bucket: known.bucket, ..report }
 }
 
-/// The row of a new export. A copy of a cluster takes an export over by adding it again. That keeps the id, which its objects have.
+/// The row of a new export. A copy of a cluster takes an export over by adding it again. That keeps the id,
+/// which its objects have.
 fn added(view: &dyn Table, all: &[pb::Export], new: pb::Export, now: Time) -> Result<pb::Export, Stop> {
     let pb::Export { directory, path, bucket, .. } = new;
     let same = all.iter().find(|known| known.directory == directory && known.bucket == bucket);

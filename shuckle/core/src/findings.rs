@@ -1,7 +1,8 @@
 //! The rules that find problems in the cluster map, each with what to do about it.
 //!
-//! `eggsctl status`, `eggsctl doctor`, the events, the metrics and the dashboard all render the list that [`of`]
-//! returns, and have no rules about the map of their own. `doctor` adds what only a client can find out.
+//! `eggsctl status`, `eggsctl doctor`, the events, the metrics and the dashboard all render the list that
+//! [`of`] returns, and have no rules about the map of their own. `doctor` adds what only a client can find
+//! out.
 
 mod backups;
 mod disks;

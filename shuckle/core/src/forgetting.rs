@@ -12,8 +12,8 @@ use crate::repairs::{Emptying, emptying};
 use crate::validate;
 
 impl Health {
-    /// Checks what is known only from heartbeats. Whether the disks are decommissioned is checked when the command is
-    /// applied, too.
+    /// Checks what is known only from heartbeats. Whether the disks are decommissioned is checked when the
+    /// command is applied, too.
     pub(crate) fn forget_block_services(
         &mut self,
         view: &dyn Table,
@@ -31,8 +31,9 @@ impl Health {
         Ok(log(Command::ForgetBlockServices(op.clone())))
     }
 
-    /// Refuses an unknown disk that was in use, if another machine serves disks under its host's name. A machine that was replaced
-    /// would otherwise get new blocks, which are lost when somebody empties it. A disk that is being opened may have blocks.
+    /// Refuses an unknown disk that was in use, if another machine serves disks under its host's name. A
+    /// machine that was replaced would otherwise get new blocks, which are lost when somebody empties it. A
+    /// disk that is being opened may have blocks.
     pub(crate) fn check_not_replaced(
         &self,
         op: &pb::RegisterBlockServices,

@@ -1,7 +1,7 @@
 //! Grants, and the areas that they are about (RG-35).
 //!
-//! The row of a user or group has its grants. The first grant on a directory makes an area, and the end of the last one has the
-//! janitor clear it. Shards know only the numbers of areas.
+//! The row of a user or group has its grants. The first grant on a directory makes an area, and the end of
+//! the last one has the janitor clear it. Shards know only the numbers of areas.
 
 use std::collections::BTreeSet;
 
@@ -139,7 +139,8 @@ fn check_room(
     Err(pb::Error { message, ..RegistryError::Malformed.bare() }.into())
 }
 
-/// Stores the area of a grant, which may be a new one, and returns its number. The same grant again has the tree marked again.
+/// Stores the area of a grant, which may be a new one, and returns its number. The same grant again has the
+/// tree marked again.
 fn keep(
     tx: &mut Tx<'_>,
     meta: &mut pb::RegistryMetaRow,
@@ -191,7 +192,8 @@ pub(crate) fn finish(tx: &mut Tx<'_>, op: pb::FinishArea) -> Result<Reply, Stop>
             if has_checks && area.state() == AreaState::Marking {
                 area.markings = area.markings.max(area.checked).saturating_add(1);
             } else if has_checks && op.checked == area.markings.max(1) {
-                // An area of 0.3.0 has counted no marking. The check of an earlier marking may have missed files.
+                // An area of 0.3.0 has counted no marking. The check of an earlier marking may have missed
+                // files.
                 area.checked = op.checked;
                 area.unchecked = op.unchecked;
             }
@@ -250,7 +252,8 @@ pub(crate) mod tests {
     use crate::access::tests::{access, upgraded_cluster};
     use crate::machine::tests::{apply, code};
 
-    /// A closed cluster with ann and bob, who have no role, and the gateway gate. Their names are their secrets.
+    /// A closed cluster with ann and bob, who have no role, and the gateway gate. Their names are their
+    /// secrets.
     pub(crate) fn teams() -> MemoryTable {
         let mut table = upgraded_cluster();
         apply(&mut table, 3, Command::RaiseLevel(pb::RaiseLevel { level: LEVEL_AREAS }));

@@ -1,6 +1,7 @@
 //! Handovers that users have asked the janitor for (ADR 0058).
 //!
-//! The registry knows nothing of directories. It stores the request with the rights of its sender, and the janitor checks it.
+//! The registry knows nothing of directories. It stores the request with the rights of its sender, and the
+//! janitor checks it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,7 +23,8 @@ use crate::{level, schema, settings};
 /// One reply has all rows. One user gets half of them.
 const HANDOVERS_MAX: usize = 128;
 const HANDOVER_BYTES_MAX: usize = 4 * PATH_BYTES_MAX;
-/// A sender removes its row when it has seen the result. One that is this old and not running has no sender any more.
+/// A sender removes its row when it has seen the result. One that is this old and not running has no sender
+/// any more.
 const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
 
 /// Puts the sender into a request, in place of what it claims.

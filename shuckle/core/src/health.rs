@@ -1,11 +1,13 @@
 //! What is known of the cluster only from heartbeats: who is alive, space, problems.
 //!
-//! This is volatile: a registry that starts, or begins to lead, has heard of nobody. During its `patience` it believes
-//! its rows about the places of all stores and disks, so that a restart of the registry alone disturbs nothing. A
-//! process that knows that it holds the whole cluster, because it has locked its directories, has no patience.
+//! This is volatile: a registry that starts, or begins to lead, has heard of nobody. During its `patience` it
+//! believes its rows about the places of all stores and disks, so that a restart of the registry alone
+//! disturbs nothing. A process that knows that it holds the whole cluster, because it has locked its
+//! directories, has no patience.
 //!
 //! [`crate::stores`] has the half about stores and leaders, [`crate::level`] finds stores that are too old,
-//! [`crate::map`] makes the cluster map, [`crate::members`] checks what people ask about the members of groups.
+//! [`crate::map`] makes the cluster map, [`crate::members`] checks what people ask about the members of
+//! groups.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -45,8 +47,8 @@ pub const REPLACE_AFTER: Duration = Duration::from_secs(300);
 pub const REPORTED_PER_SERVICE_MAX: usize = 1024;
 /// The most bad blocks that are remembered in all.
 pub const REPORTED_MAX: usize = 65_536;
-/// Capacity is logged again only when it has changed by more than one part in this many, since shared file systems
-/// report a little less every second.
+/// Capacity is logged again only when it has changed by more than one part in this many, since shared file
+/// systems report a little less every second.
 const CAPACITY_PARTS: u64 = 16;
 
 /// What to do about a request.
@@ -271,7 +273,8 @@ impl Health {
             Op::NoteChange(op) => audit::note(view, op),
             Op::ListUsers(_) => Ok(Step::Answer(Reply::ListUsers(self.list_users(view)?))),
             Op::Invite(op) => access::request(view, Command::Invite(op.clone())),
-            // The time of the log is not known here. A shell that knows it asks `let_in`, and the log checks it again.
+            // The time of the log is not known here. A shell that knows it asks `let_in`, and the log checks
+            // it again.
             Op::Join(op) => invitations::request(view, op, Time::ZERO),
             Op::ListCaches(op) => self.list_caches(view, op, now),
             Op::ChangeExport(op) => exports::request(view, op),
@@ -299,8 +302,8 @@ impl Health {
         step.or_else(|stop| stop.reply().map(Step::Answer))
     }
 
-    /// The next command that the leader logs by itself: an epoch that is due, or planned changes of groups. Call this again
-    /// only after it was applied.
+    /// The next command that the leader logs by itself: an epoch that is due, or planned changes of groups.
+    /// Call this again only after it was applied.
     ///
     /// # Errors
     /// If the table fails.
@@ -330,7 +333,8 @@ impl Health {
         now.since(self.started_at) < self.patience
     }
 
-    /// Whether the registry still expects a silent disk at the address in its row. A row without a key has an address from before a restore.
+    /// Whether the registry still expects a silent disk at the address in its row. A row without a key has an
+    /// address from before a restore.
     pub(crate) fn awaits_disk(&self, row: &pb::BlockServiceRow, now: Time) -> bool {
         self.patient(now) && !row.key.is_empty()
     }
@@ -435,8 +439,8 @@ impl Health {
         Ok(log(Command::PutBlockServices(put)))
     }
 
-    /// RG-3: a disk that works is served by one process, and its copies by none. A disk that its host reports as lost
-    /// may have moved to another host.
+    /// RG-3: a disk that works is served by one process, and its copies by none. A disk that its host reports
+    /// as lost may have moved to another host.
     fn one_disk(
         &mut self,
         id: BlockServiceId,

@@ -1,7 +1,7 @@
 //! What the registry remembers of the past: traffic and space, events, and the audit log (RG-33, RG-34).
 //!
-//! The leader watches heartbeats and maps, and logs what it has seen with `RecordHistory`. Nothing is stored below
-//! [`LEVEL_HISTORY`], because replicas of earlier versions would not store it.
+//! The leader watches heartbeats and maps, and logs what it has seen with `RecordHistory`. Nothing is stored
+//! below [`LEVEL_HISTORY`], because replicas of earlier versions would not store it.
 //!
 //! - [`samples`] adds up traffic by steps of time, and [`forecast`] says when the disks will be full.
 //! - [`busiest`] adds up the reports of each client.
@@ -40,8 +40,9 @@ pub(crate) struct History {
 }
 
 impl Health {
-    /// Advances the history, and returns the command that stores it, if one is due. The leader calls this about once a second. `time` is
-    /// the cluster's time, by which all stored instants go. The command's reply is `Events`.
+    /// Advances the history, and returns the command that stores it, if one is due. The leader calls this
+    /// about once a second. `time` is the cluster's time, by which all stored instants go. The command's
+    /// reply is `Events`.
     ///
     /// # Errors
     /// If the table fails.

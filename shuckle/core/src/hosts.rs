@@ -91,8 +91,8 @@ impl View<'_> {
         hosts.into_values().collect()
     }
 
-    /// Whether the store is empty and not needed any more: a later store of its host has replaced it, or it was drained
-    /// and removed.
+    /// Whether the store is empty and not needed any more: a later store of its host has replaced it, or it
+    /// was drained and removed.
     pub(crate) fn is_gone(&self, info: &pb::StoreInfo) -> bool {
         let newer = |other: &pb::StoreInfo| {
             other.kind == info.kind && other.host == info.host && other.registered_at > info.registered_at

@@ -1,7 +1,7 @@
 //! Invitations: numbers with which new hosts get the cluster secret (RG-26).
 //!
-//! A row has only the hash of its number. It stays until the number's time is over, even when the number was used: a
-//! repetition of either request that comes late finds it.
+//! A row has only the hash of its number. It stays until the number's time is over, even when the number was
+//! used: a repetition of either request that comes late finds it.
 
 use eggs_machine::{ByRef, Table, TableError, Tx};
 use eggs_proto::limits::{INVITATION_TTL, INVITATIONS_MAX};
@@ -40,8 +40,8 @@ pub(crate) fn invite(tx: &mut Tx<'_>, time: Time, op: &pb::Invite) -> Result<Rep
     Ok(authority())
 }
 
-/// Decides about a host that shows the number of an invitation. Invitations end by `time`, which is that of the log and not of the
-/// heartbeats.
+/// Decides about a host that shows the number of an invitation. Invitations end by `time`, which is that of
+/// the log and not of the heartbeats.
 ///
 /// # Errors
 /// If the table cannot be read.

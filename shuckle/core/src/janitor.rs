@@ -15,8 +15,8 @@ use crate::level::upgraded;
 use crate::machine::Stop;
 use crate::{damage, schema, validate};
 
-/// The most reported blocks in one answer, always of whole block services. The janitor gets all of them in several
-/// answers.
+/// The most reported blocks in one answer, always of whole block services. The janitor gets all of them in
+/// several answers.
 pub const BAD_BLOCKS_PER_REPLY: usize = 4096;
 const _: () = assert!(REPORTED_PER_SERVICE_MAX <= BAD_BLOCKS_PER_REPLY);
 
@@ -93,8 +93,8 @@ pub(crate) fn is_same(job: &pb::Job, op: &pb::PutJob) -> bool {
     is_alike(job, op) && job.kind() != JanitorTaskCollect
 }
 
-/// Whether the new job replaces this one. A collection that is asked for again begins again, since policies may have
-/// changed where it has been already.
+/// Whether the new job replaces this one. A collection that is asked for again begins again, since policies
+/// may have changed where it has been already.
 pub(crate) fn is_replaced(job: &pb::Job, op: &pb::PutJob) -> bool {
     is_alike(job, op) && job.kind() == JanitorTaskCollect
 }

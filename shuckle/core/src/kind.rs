@@ -2,7 +2,8 @@
 
 use serde::Serialize;
 
-/// What a [`Reason`](crate::Reason) of the registry, or a finding of `eggsctl doctor`, is about. JSON has the name in snake case.
+/// What a [`Reason`](crate::Reason) of the registry, or a finding of `eggsctl doctor`, is about. JSON has the
+/// name in snake case.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
@@ -103,7 +104,8 @@ pub enum Kind {
     WithoutParity,
     /// The policies of `/` have no room for a large file.
     Full,
-    /// Files without a policy `span` survive fewer losses than they should, until the janitor has coded them again.
+    /// Files without a policy `span` survive fewer losses than they should, until the janitor has coded them
+    /// again.
     LowParity,
     /// Files with an exact layout survive less than the drives would allow.
     LayoutTooWide,
@@ -120,9 +122,11 @@ pub enum Kind {
     NewerBackup,
     /// `sync --follow` does not run for a copy here, or completes no round.
     FollowerStopped,
-    /// A disk is an older copy of itself, or has more bad blocks than are recorded, and its scrub has not finished.
+    /// A disk is an older copy of itself, or has more bad blocks than are recorded, and its scrub has not
+    /// finished.
     DiskUnverified,
-    /// The cluster cannot meet its target without a disk that was written off, or that an earlier release has closed.
+    /// The cluster cannot meet its target without a disk that was written off, or that an earlier release has
+    /// closed.
     DiskNeeded,
     /// The drives allow more redundancy than the target asks for.
     ParityOffered,

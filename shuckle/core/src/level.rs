@@ -1,7 +1,7 @@
 //! The level that the cluster switches to, and the stores that are too old for it (RG-21).
 //!
-//! A store may go back to an older version until all stores have the new one. From then on, each store closes its data
-//! directory to older programs and reports that in its heartbeats ([`eggs_proto::level`]).
+//! A store may go back to an older version until all stores have the new one. From then on, each store closes
+//! its data directory to older programs and reports that in its heartbeats ([`eggs_proto::level`]).
 
 use eggs_machine::{Table, TableError};
 use eggs_proto::limits::{LEVEL, LEVEL_NEEDS, LEVEL_PAST};
@@ -29,7 +29,8 @@ pub(crate) fn reached(view: &dyn Table, level: u32, what: &str) -> Result<(), St
     Ok(())
 }
 
-/// The meta row, for a command of level 4. Below that level the answer is that of replicas which do not know the command.
+/// The meta row, for a command of level 4. Below that level the answer is that of replicas which do not know
+/// the command.
 pub(crate) fn meta_at_needs(view: &dyn Table) -> Result<pb::RegistryMetaRow, Stop> {
     let meta = schema::meta(view)?.filter(|meta| meta.level >= LEVEL_NEEDS);
     Ok(meta.ok_or_else(|| RegistryError::Malformed.with("command"))?)
@@ -56,7 +57,8 @@ pub(crate) fn check(level: u32, op: &pb::RegisterStore) -> Result<(), pb::Error>
 }
 
 impl Health {
-    /// Checks a request to close the cluster. It is refused while a block service runs that would go on answering everybody.
+    /// Checks a request to close the cluster. It is refused while a block service runs that would go on
+    /// answering everybody.
     pub(crate) fn close(&self, view: &dyn Table, op: pb::Close, now: Time) -> Result<Step, Stop> {
         let step = access::request(view, Command::Close(op))?;
         if schema::meta(view)?.is_some_and(|meta| meta.closed) {
@@ -86,9 +88,9 @@ impl Health {
         Ok(schema::meta(view)?.map_or(0, |meta| meta.level).max(self.raising))
     }
 
-    /// The level to switch to, if all stores have reported that programs below it cannot open their directories. For a
-    /// store that is away its last report counts, since it holds for good. A store that was never heard of counts if it
-    /// has a replica.
+    /// The level to switch to, if all stores have reported that programs below it cannot open their
+    /// directories. For a store that is away its last report counts, since it holds for good. A store that
+    /// was never heard of counts if it has a replica.
     pub(crate) fn raise(
         &mut self,
         view: &dyn Table,

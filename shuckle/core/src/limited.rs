@@ -1,4 +1,5 @@
-//! What the registry answers a user whose role in the cluster does not allow a request, as far as rows decide that (RG-37).
+//! What the registry answers a user whose role in the cluster does not allow a request, as far as rows decide
+//! that (RG-37).
 //!
 //! [`Op::is_open_to`] has let the request in.
 
@@ -20,7 +21,8 @@ use crate::{delegation, grants, schema};
 const SNAPSHOTS_OF_DIRECTORY_MAX: usize = 64;
 
 impl Health {
-    /// As [`Health::request`], for a limited user. `now` is of the stopwatch, and `time` is that of the log, by which snapshots end.
+    /// As [`Health::request`], for a limited user. `now` is of the stopwatch, and `time` is that of the log,
+    /// by which snapshots end.
     ///
     /// # Errors
     /// If the table fails.
@@ -84,8 +86,8 @@ pub fn subject(view: &dyn Table, op: &Op) -> Result<u64, TableError> {
     })
 }
 
-/// The caller for a request whose [`subject`] lists these areas: it has the role of that directory everywhere. Rows know only the tops of
-/// areas.
+/// The caller for a request whose [`subject`] lists these areas: it has the role of that directory
+/// everywhere. Rows know only the tops of areas.
 pub fn in_areas(caller: &Caller, areas: &[u64]) -> Caller {
     let mut inside = caller.clone();
     if let Caller::Known { role, .. } = &mut inside {
@@ -121,7 +123,8 @@ fn is_maker(pin: &pb::Pin, caller: &Caller) -> bool {
     caller.user() == Some(pin.maker.as_str())
 }
 
-/// Keeps the snapshots of the directories that the caller has grants on, and those that it has made. No shard is needed for these.
+/// Keeps the snapshots of the directories that the caller has grants on, and those that it has made. No shard
+/// is needed for these.
 ///
 /// # Errors
 /// If the table fails.
@@ -139,7 +142,8 @@ pub fn snapshots<T: Table + ?Sized>(
     Ok(all)
 }
 
-/// Keeps the snapshots in the caller's areas and on its ways. `listed` has the areas that the directories of snapshots list.
+/// Keeps the snapshots in the caller's areas and on its ways. `listed` has the areas that the directories of
+/// snapshots list.
 pub fn covering(
     mut all: pb::ListPinsReply,
     caller: &Caller,
@@ -170,7 +174,8 @@ fn granted_tops(areas: &[pb::Area], caller: &Caller) -> BTreeSet<u64> {
     granted.map(|area| area.directory).collect()
 }
 
-/// What clients need to read, write and answer `df`. Jobs, transactions and problems name the paths of others.
+/// What clients need to read, write and answer `df`. Jobs, transactions and problems name the paths of
+/// others.
 pub fn map(whole: &pb::ClusterMapReply) -> pb::ClusterMapReply {
     let mut map = routes(whole);
     for (disk, whole) in map.block_services.iter_mut().zip(&whole.block_services) {

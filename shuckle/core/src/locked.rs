@@ -1,9 +1,10 @@
 //! Locked snapshots (BK-7, ADR 0061) and object locks (ADR 0081) in the registry.
 //!
-//! A lock is a date in the row of its snapshot, and is stored nowhere else: shards and the coordinator ask before each purge by a login.
-//! Object locks are in the shards, which say here until when they have any.
+//! A lock is a date in the row of its snapshot, and is stored nowhere else: shards and the coordinator ask
+//! before each purge by a login. Object locks are in the shards, which say here until when they have any.
 //!
-//! While any lock holds, the requests that could destroy contents in other ways need the cluster secret ([`guarded`]).
+//! While any lock holds, the requests that could destroy contents in other ways need the cluster secret
+//! ([`guarded`]).
 
 use std::collections::BTreeSet;
 
@@ -112,15 +113,17 @@ fn meta_with_locks(view: &dyn Table) -> Result<pb::RegistryMetaRow, Stop> {
     Ok(meta.ok_or_else(|| RegistryError::Malformed.with("command"))?)
 }
 
-/// The answer to [`pb::CheckPurge`] while only files are locked, which shards check themselves. It says so, because ending a loan
-/// could destroy what a locked file borrows. Such an answer must have the instants of all snapshots.
+/// The answer to [`pb::CheckPurge`] while only files are locked, which shards check themselves. It says so,
+/// because ending a loan could destroy what a locked file borrows. Such an answer must have the instants of
+/// all snapshots.
 pub fn with_object_locks(entries: &[pb::DeadEntry], all: &pb::ListPinsReply, lock: String) -> pb::PurgeCheck {
     let instants = all.pins.iter().map(|pin| pin.instant).collect::<BTreeSet<_>>();
     pb::PurgeCheck { lock, pinned: Vec::from_iter(instants), ..without_locks(entries, all.purge_fence) }
 }
 
-/// The answer to [`pb::CheckPurge`] while no lock exists. An entry that dies after the fence could be in a snapshot that is locked before
-/// the purge is applied (GC-14). It does not exist yet, and the answer says so.
+/// The answer to [`pb::CheckPurge`] while no lock exists. An entry that dies after the fence could be in a
+/// snapshot that is locked before the purge is applied (GC-14). It does not exist yet, and the answer says
+/// so.
 pub fn without_locks(entries: &[pb::DeadEntry], purge_fence: u64) -> pb::PurgeCheck {
     let later = entries.iter().filter(|entry| entry.died_at > purge_fence);
     let missing = |entry: &pb::DeadEntry| pb::Spared { entry: Some(entry.clone()), ..Default::default() };
@@ -138,7 +141,8 @@ pub fn guarded(op: &Op) -> Option<&'static str> {
         Op::PauseCollection(op) if op.trusts_clock => Some("confirming the clocks"),
         // Without force, a group keeps its number of replicas.
         Op::SetReplicas(op) if op.force => Some("changing replicas by force"),
-        // An export deletes objects, and another spelling of an address can lead it to the cluster's own bucket.
+        // An export deletes objects, and another spelling of an address can lead it to the cluster's own
+        // bucket.
         Op::ChangeExport(pb::ChangeExport { change: Some(ExportChange::Add(_)) }) => Some("adding an export"),
         // Adding the bucket again can shorten the time for which it keeps backups.
         Op::ChangeBackups(pb::ChangeBackups {
@@ -152,7 +156,8 @@ pub fn guarded(op: &Op) -> Option<&'static str> {
 }
 
 impl Health {
-    /// Why a caller without the cluster secret is refused a request. `now` is of the stopwatch, and `time` is that of the log.
+    /// Why a caller without the cluster secret is refused a request. `now` is of the stopwatch, and `time` is
+    /// that of the log.
     ///
     /// # Errors
     /// If the table cannot be read.
@@ -173,7 +178,8 @@ impl Health {
         if let Op::SetFlags(op) = op {
             let map = self.map(view, now, false)?;
             let mut working = map.block_services.iter().filter(|disk| disk.flags & (STALE | LOST) == 0);
-            // Removing a disk that is down begins its repair. But a login can make a new leader, which has heard of no disk yet.
+            // Removing a disk that is down begins its repair. But a login can make a new leader, which has
+            // heard of no disk yet.
             if !map.listening && !working.any(|disk| op.block_services.contains(&disk.id)) {
                 return Ok(None);
             }

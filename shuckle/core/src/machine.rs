@@ -294,7 +294,8 @@ pub(crate) fn same_disk(
     )))
 }
 
-/// Whether this is the first report after a restore that has the disk's key. A host that has lost a disk may not know its key.
+/// Whether this is the first report after a restore that has the disk's key. A host that has lost a disk may
+/// not know its key.
 pub(crate) fn brings_key(known: &pb::BlockServiceRow, report: &pb::BlockServiceReport) -> bool {
     known.key.is_empty() && report.problem.is_empty()
 }

@@ -14,8 +14,8 @@ use crate::machine::same_set;
 use crate::{doubts, drives, schema, usage};
 
 impl Health {
-    /// Which stores and disks serve what, and their state, in the order of the ids. Keys are included only on request
-    /// (RG-8). Addresses are those of the last heartbeat, which may not be logged yet.
+    /// Which stores and disks serve what, and their state, in the order of the ids. Keys are included only on
+    /// request (RG-8). Addresses are those of the last heartbeat, which may not be logged yet.
     ///
     /// # Errors
     /// If the table fails.
@@ -188,11 +188,13 @@ impl Health {
             None => self.awaits_disk(&row, now),
         };
         let mut problem = health.map(|health| health.report.problem.clone()).unwrap_or_default();
-        // A restored disk that has not come back may be on any host. Shards would forget its garbage if it were lost.
+        // A restored disk that has not come back may be on any host. Shards would forget its garbage if it
+        // were lost.
         if !fresh && problem.is_empty() && Self::fresh(host_seen, now) && !row.key.is_empty() {
             "its host no longer has it".clone_into(&mut problem);
         }
-        // The disk was not heard of yet, but is believed to work. It will refuse blocks for which it has no room.
+        // The disk was not heard of yet, but is believed to work. It will refuse blocks for which it has no
+        // room.
         let unheard = if fresh { row.capacity_bytes.saturating_sub(row.used_bytes) } else { 0 };
         let stale = if fresh { 0 } else { flags::STALE };
         // Shards forget the garbage of what is lost, but a bucket comes back with it.

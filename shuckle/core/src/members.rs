@@ -1,5 +1,5 @@
-//! Handles requests of people about the members of groups: other replicas, another leader, a drained host. Each refusal
-//! names the stores and hosts in one line.
+//! Handles requests of people about the members of groups: other replicas, another leader, a drained host.
+//! Each refusal names the stores and hosts in one line.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,8 +16,8 @@ use crate::{schema, validate};
 type Rows = BTreeMap<StoreId, pb::StoreRow>;
 
 impl Health {
-    /// Sets the wanted voters of a group and its preferred leader. RG-14. Answers `Busy` instead of refusing while this
-    /// leader may simply not have heard of a store yet.
+    /// Sets the wanted voters of a group and its preferred leader. RG-14. Answers `Busy` instead of refusing
+    /// while this leader may simply not have heard of a store yet.
     pub(crate) fn set_replicas(
         &self,
         view: &dyn Table,

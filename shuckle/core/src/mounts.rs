@@ -1,7 +1,7 @@
 //! Mounts on all hosts: where they are, and how they do.
 //!
-//! They are known only from their heartbeats (RG-23). A registry that begins to lead knows of none, and has heard of all once
-//! [`MOUNT_HEARTBEAT`](eggs_proto::limits::MOUNT_HEARTBEAT) has passed.
+//! They are known only from their heartbeats (RG-23). A registry that begins to lead knows of none, and has
+//! heard of all once [`MOUNT_HEARTBEAT`](eggs_proto::limits::MOUNT_HEARTBEAT) has passed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,9 +20,11 @@ pub const MOUNTS_MAX: usize = 4096;
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(24 * 3600);
 /// What the numbers of a mount take in a message, at most.
 const NUMBERS_BYTES_MAX: usize = 128;
-/// The most paths of unfinished files in one answer. Mounts beyond them are listed with the number of their files only.
+/// The most paths of unfinished files in one answer. Mounts beyond them are listed with the number of their
+/// files only.
 const PATHS_MAX: usize = 1024;
-// One answer has all mounts: a host's name and four texts of each, and the paths, each with three bytes before it.
+// One answer has all mounts: a host's name and four texts of each, and the paths, each with three bytes
+// before it.
 const _: () = assert!(
     MOUNTS_MAX * (HOST_BYTES_MAX + 4 * MOUNT_TEXT_BYTES_MAX + NUMBERS_BYTES_MAX)
         + PATHS_MAX * (MOUNT_TEXT_BYTES_MAX + 3)
@@ -48,7 +50,8 @@ impl Heard {
         now.since(self.last_seen) < MOUNT_AWAY_AFTER
     }
 
-    /// Whether `other` was sent before this: by an earlier process at the same place, or before the mount ended.
+    /// Whether `other` was sent before this: by an earlier process at the same place, or before the mount
+    /// ended.
     fn is_newer_than(&self, other: &Heard) -> bool {
         let ours = self.mount.started_at;
         let theirs = other.mount.started_at;
@@ -70,7 +73,8 @@ impl Mounts {
         running.map(|heard| heard.mount.directory)
     }
 
-    /// A `limited` user changes no entry of another one while that mount lives, and gets only half of the places (RG-37).
+    /// A `limited` user changes no entry of another one while that mount lives, and gets only half of the
+    /// places (RG-37).
     fn report(
         &mut self,
         mount: &pb::Mount,

@@ -1,6 +1,7 @@
 //! Leaves out the numbers that lost copies of the registry may have given out (BK-4).
 //!
-//! Shards list areas by number, and passes name users and areas by number. A number that is given twice would hand out another's rights.
+//! Shards list areas by number, and passes name users and areas by number. A number that is given twice would
+//! hand out another's rights.
 
 use eggs_machine::Tx;
 use eggs_proto::limits::LEVEL_NEEDS;
@@ -11,7 +12,8 @@ use pb::registry_reply::Result as Reply;
 use crate::machine::{Stop, founding};
 use crate::schema;
 
-/// Each number costs an entry of the log, and no cluster makes this many. It is round because people read the numbers of jobs.
+/// Each number costs an entry of the log, and no cluster makes this many. It is round because people read the
+/// numbers of jobs.
 const SKIPPED: u64 = 1_000_000_000;
 /// Each restore since the backup may have been recovered a few times.
 const SKIPPED_PER_RESTORE: u64 = 10 * SKIPPED;
@@ -32,7 +34,8 @@ pub(crate) fn skip(tx: &mut Tx<'_>, op: pb::SkipNumbers) -> Result<Reply, Stop> 
     for number in [&mut meta.users_added, &mut meta.areas_added, &mut meta.next_job] {
         *number = number.saturating_add(for_restores.max(SKIPPED));
     }
-    // This ends every pass of the old cluster. After `recover` the passes stay good, and the ports know the newest epoch.
+    // This ends every pass of the old cluster. After `recover` the passes stay good, and the ports know the
+    // newest epoch.
     meta.epoch = meta.epoch.saturating_add(for_restores);
     tx.put(schema::META, meta.encode_to_vec())?;
     Ok(Reply::Registered(pb::Registered::default()))

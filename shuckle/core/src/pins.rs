@@ -1,8 +1,9 @@
 //! Snapshots: directories that can be read as they were at an instant, whatever policies say (RG-22).
 //!
-//! A snapshot is one row, however large the directory is. The collector reads all snapshots before it removes anything.
-//! It removes only what had died before the oldest instant of which a new snapshot can be, so neither waits for the
-//! other. A purge cannot wait that long, so it raises a fence, and no later snapshot of "now" is older than that (GC-14).
+//! A snapshot is one row, however large the directory is. The collector reads all snapshots before it removes
+//! anything. It removes only what had died before the oldest instant of which a new snapshot can be, so
+//! neither waits for the other. A purge cannot wait that long, so it raises a fence, and no later snapshot of
+//! "now" is older than that (GC-14).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -53,8 +54,8 @@ pub fn list_pins_by(view: &dyn Table, now: Time, date: Time) -> Result<pb::ListP
     Ok(pb::ListPinsReply { pins, read_at: now.0, is_partial: false, purge_fence, objects_locked_until })
 }
 
-/// The command, if any, that must be applied before the snapshots are read for a purge of what died `until` then.
-/// It raises the fence to `now`, so that one command serves a whole tree.
+/// The command, if any, that must be applied before the snapshots are read for a purge of what died `until`
+/// then. It raises the fence to `now`, so that one command serves a whole tree.
 ///
 /// # Errors
 /// If the table cannot be read.
@@ -81,7 +82,8 @@ pub(crate) fn raise_fence(tx: &mut Tx<'_>, until: u64) -> Result<Reply, Stop> {
     Ok(Reply::Registered(pb::Registered::default()))
 }
 
-/// No snapshot of a restored cluster ends before the review. The restore may have run with a wrong clock, or to fetch that snapshot.
+/// No snapshot of a restored cluster ends before the review. The restore may have run with a wrong clock, or
+/// to fetch that snapshot.
 fn date_of_ends(view: &dyn Table, date: Time) -> Result<Time, TableError> {
     let has_level = schema::meta(view)?.is_some_and(|meta| meta.level >= LEVEL_DRIVES);
     let unreviewed = schema::backup_settings(view)?.unreviewed.filter(|_| has_level);

@@ -1,10 +1,11 @@
 //! Decides which stores should replicate and lead each group: a pure function of the rows and the heartbeats.
 //!
-//! For the stores and groups of each kind, it works in this order. First it founds the groups, once there are enough
-//! hosts. Then it replaces lost stores, fills groups that have too few voters, and empties drained hosts. Only when
-//! nothing of that is left, and every group has its wanted members, it balances the replicas of the stores, and then
-//! their leaders. Every step of balancing makes the sum of the squares of the loads smaller, so it ends. A group
-//! without a live leader is left alone, because no store could change it (RG-16).
+//! For the stores and groups of each kind, it works in this order. First it founds the groups, once there are
+//! enough hosts. Then it replaces lost stores, fills groups that have too few voters, and empties drained
+//! hosts. Only when nothing of that is left, and every group has its wanted members, it balances the replicas
+//! of the stores, and then their leaders. Every step of balancing makes the sum of the squares of the loads
+//! smaller, so it ends. A group without a live leader is left alone, because no store could change it
+//! (RG-16).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -19,19 +20,23 @@ use crate::schema::{self, groups_of};
 
 /// The most groups of a kind that change their members at the same time: each change costs a snapshot.
 const CHANGES_AT_ONCE: usize = 64;
-/// The same for changes that only balance the load, which have no hurry, for each store that has too few replicas.
+/// The same for changes that only balance the load, which have no hurry, for each store that has too few
+/// replicas.
 const MOVES_AT_ONCE: usize = 8;
-/// Stores that share a group exchange heartbeats. One with this many peers gets no more if there is a choice, so that an idle host costs
-/// no more in a larger cluster. When it fails, its work still spreads over all of them.
+/// Stores that share a group exchange heartbeats. One with this many peers gets no more if there is a choice,
+/// so that an idle host costs no more in a larger cluster. When it fails, its work still spreads over all of
+/// them.
 const PEERS_ENOUGH: usize = 6;
-/// The most leaders that move at the same time, or two for each store if that is more: each move costs the group a moment.
+/// The most leaders that move at the same time, or two for each store if that is more: each move costs the
+/// group a moment.
 const TRANSFERS_AT_ONCE: usize = 8;
 /// Stores are balanced if their numbers of replicas differ by at least this much.
 const UNEVEN_REPLICAS: usize = 2;
 /// The same for leaders. It is one more, so that choices of people are not undone at once.
 const UNEVEN_LEADERS: usize = 3;
 
-/// The changes to groups, to be logged as one `PutGroups`; usually none. Call this again only after they were applied.
+/// The changes to groups, to be logged as one `PutGroups`; usually none. Call this again only after they were
+/// applied.
 ///
 /// # Errors
 /// If the table fails.
@@ -111,8 +116,8 @@ struct Group {
     id: GroupId,
     /// It has no wanted members yet.
     new: bool,
-    /// The wanted voters. These are known to the group, or (for the registry's own group at its founding) are its
-    /// members already.
+    /// The wanted voters. These are known to the group, or (for the registry's own group at its founding) are
+    /// its members already.
     voters: Vec<StoreId>,
     preferred: StoreId,
     /// The number of voters that it should have. People may have forced fewer.
@@ -293,7 +298,8 @@ impl Plan {
         }
     }
 
-    /// Adds the least loaded usable stores on other hosts to `voters`, until the group has enough or there are no more.
+    /// Adds the least loaded usable stores on other hosts to `voters`, until the group has enough or there
+    /// are no more.
     fn fill(&self, group: &Group, mut voters: Vec<StoreId>) -> Vec<StoreId> {
         let mut hosts: BTreeSet<&str> = voters.iter().filter_map(|&id| self.host(id)).collect();
         while voters.len() < group.replicas {
@@ -337,8 +343,8 @@ impl Plan {
         }
     }
 
-    /// The voters that the group should have: the good stores that it has, and new ones instead of the others. If there
-    /// are none, less good ones stay, the better ones first.
+    /// The voters that the group should have: the good stores that it has, and new ones instead of the
+    /// others. If there are none, less good ones stay, the better ones first.
     fn repaired(&self, group: &Group) -> Vec<StoreId> {
         let mut ranked: Vec<(u8, StoreId)> =
             group.voters.iter().map(|&id| (self.stores.get(&id).map_or(9, rank), id)).collect();
@@ -432,8 +438,8 @@ impl Plan {
                         && group.voters.contains(&from)
                         && others().all(|&id| id != to && self.host(id) != self.host(to))
                 };
-                // It prefers groups that are not led there, and high numbers, because people try things on the low
-                // ones.
+                // It prefers groups that are not led there, and high numbers, because people try things on
+                // the low ones.
                 let found = self.groups.iter().enumerate().filter(|(_, group)| movable(group));
                 let surplus =
                     |group: &Group| self.surplus_peers(to, group.voters.iter().filter(|&&id| id != from));
@@ -459,8 +465,8 @@ impl Plan {
         }
     }
 
-    /// Transfers that take one group from a store that leads too many to one that leads fewer. If the two share no
-    /// group, the transfers go through other stores, on a shortest path.
+    /// Transfers that take one group from a store that leads too many to one that leads fewer. If the two
+    /// share no group, the transfers go through other stores, on a shortest path.
     fn leader_path(&self) -> Option<Vec<(usize, StoreId)>> {
         let able: BTreeSet<StoreId> =
             self.usable().into_iter().filter(|id| self.stores.get(id).is_some_and(can_lead)).collect();

@@ -66,7 +66,8 @@ pub fn lost(map: &pb::ClusterMapReply) -> Option<String> {
 pub fn lost_spans(map: &pb::ClusterMapReply) -> u64 {
     let tasks = map.janitor.iter().flat_map(|janitor| &janitor.tasks);
     let repairs = || tasks.clone().filter(|task| task.kind() == JanitorTaskRepair);
-    // A span may be on several disks. The janitors report those that are not on the worst disk in the task about no disk.
+    // A span may be on several disks. The janitors report those that are not on the worst disk in the task
+    // about no disk.
     let on_disks = repairs().filter(|task| task.about != 0).map(|task| task.spans_lost).max().unwrap_or(0);
     let elsewhere = repairs().filter(|task| task.about == 0).map(|task| task.spans_lost).max().unwrap_or(0);
     // A janitor that has just started knows nothing yet. The blocks of one disk are all of different spans.
@@ -85,7 +86,8 @@ pub fn collection_behind(map: &pb::ClusterMapReply) -> Option<String> {
     Some(format!("garbage collection is {} behind", duration(task.seconds_late)))
 }
 
-/// `no redundancy left in 12 files`, if the janitor has found such files. `None` once all disks are back or repaired.
+/// `no redundancy left in 12 files`, if the janitor has found such files. `None` once all disks are back or
+/// repaired.
 pub fn at_risk(map: &pb::ClusterMapReply) -> Option<String> {
     let found = files_at_risk(map)?;
     let files = count(found.files, "file", "files");
@@ -122,8 +124,8 @@ pub fn progress(task: &pb::JanitorTask) -> String {
     text
 }
 
-/// The number of spans with two blocks on one disk or in one failure domain, and that of all spans with blocks. Below level 3 the
-/// janitor counts them; `None` before it has.
+/// The number of spans with two blocks on one disk or in one failure domain, and that of all spans with
+/// blocks. Below level 3 the janitor counts them; `None` before it has.
 pub fn under_spread(map: &pb::ClusterMapReply) -> Option<(u64, u64)> {
     if let Some(spans) = Spans::of(map) {
         return Some((spans.crowded.saturating_add(spans.exposed), spans.all));

@@ -1,4 +1,5 @@
-//! Raises the number of replicas that every group should have, as after a restore. The planner then fills the groups (RG-15).
+//! Raises the number of replicas that every group should have, as after a restore. The planner then fills the
+//! groups (RG-15).
 
 use std::collections::BTreeSet;
 

@@ -1,7 +1,7 @@
 //! Makes the registry of a new cluster from the rows of a backup (RG-39).
 //!
-//! The backup's rows were read a moment after the cut of the shards. So they may name directories that the shards do not have, as they do
-//! after a removal, and the shards may lack work that the rows call finished.
+//! The backup's rows were read a moment after the cut of the shards. So they may name directories that the
+//! shards do not have, as they do after a removal, and the shards may lack work that the rows call finished.
 
 use bytes::Bytes;
 use eggs_machine::hash::StateHash;
@@ -145,8 +145,8 @@ fn carried_over(kind: RowKind, value: &Bytes, cut: Time) -> Result<Option<Bytes>
             }
             area.encode_to_vec().into()
         }
-        // A later snapshot shows the files as of the cut, so it gets that instant. It is not dropped: if no file has changed since, no
-        // later backup was made.
+        // A later snapshot shows the files as of the cut, so it gets that instant. It is not dropped: if no
+        // file has changed since, no later backup was made.
         RowKind::Pin => {
             let pin: pb::Pin = decode(value, "snapshot row")?;
             pb::Pin { instant: pin.instant.min(cut.0), ..pin }.encode_to_vec().into()

@@ -1,8 +1,9 @@
-//! Answers "what can I lose now?" from the map: how many hosts or disks may fail, whichever they are, so that every file can still be
-//! read (RG-28).
+//! Answers "what can I lose now?" from the map: how many hosts or disks may fail, whichever they are, so that
+//! every file can still be read (RG-28).
 //!
-//! The shards count spans by their shapes, which do not say on which disks a span is. So a disk that is missing counts against every
-//! span, and the answer may be less than the truth, but not more. Disks that share a physical device are counted in `devices`.
+//! The shards count spans by their shapes, which do not say on which disks a span is. So a disk that is
+//! missing counts against every span, and the answer may be less than the truth, but not more. Disks that
+//! share a physical device are counted in `devices`.
 
 mod devices;
 
@@ -140,8 +141,8 @@ impl fmt::Display for Safety {
     }
 }
 
-/// Whether the answer includes all spans that were certified until a time of the registry's clock, and the shards place new blocks
-/// by this map. With one drive nothing depends on that.
+/// Whether the answer includes all spans that were certified until a time of the registry's clock, and the
+/// shards place new blocks by this map. With one drive nothing depends on that.
 pub fn is_current(map: &pb::ClusterMapReply, since: Time) -> bool {
     let has_drives = map.block_services.windows(2).any(|pair| pair[0].drive() != pair[1].drive());
     !(has_choice(map) || has_drives) || map.spans.as_ref().is_none_or(|spans| spans.counted_at >= since.0)
@@ -250,8 +251,9 @@ fn spare(map: &pb::ClusterMapReply) -> (Spare, Devices) {
     (spare, devices)
 }
 
-/// Returns the least parity that a new fitted span would get beside the existing ones, or `u32::MAX` if there are none. A writer, or the
-/// janitor during a drain, can store such a span at any moment, and the shards' counts show it only later.
+/// Returns the least parity that a new fitted span would get beside the existing ones, or `u32::MAX` if there
+/// are none. A writer, or the janitor during a drain, can store such a span at any moment, and the shards'
+/// counts show it only later.
 fn parity_of_new_spans(map: &pb::ClusterMapReply) -> u32 {
     let hardware = Hardware::of(map);
     let parity_min = policy::fitting(&policy::of_root(map)).map_or(0, |fitting| fitting.parity_min);

@@ -33,7 +33,8 @@ use eggs_proto::limits::SHARDS;
 use eggs_proto::{BlockServiceId, GroupId, Message, StoreId, pb};
 use pb::StoreKind;
 
-/// Defines the first byte of each kind of key together with its [`RowKind`]. So no kind exists that backups do not decide about.
+/// Defines the first byte of each kind of key together with its [`RowKind`]. So no kind exists that backups
+/// do not decide about.
 macro_rules! row_kinds {
     ($($kind:ident: $tag:ident = $byte:literal,)*) => {
         $(pub(crate) const $tag: &[u8] = &[$byte];)*

@@ -1,6 +1,7 @@
 //! A request that is repeated gets its first answer (RG-31).
 //!
-//! The registry uses the sessions of its group, as shards do (ADR 0008). Heartbeats have none: each describes the present.
+//! The registry uses the sessions of its group, as shards do (ADR 0008). Heartbeats have none: each describes
+//! the present.
 
 use eggs_machine::{ByRef, Table, TableError};
 use eggs_proto::limits::LEVEL_PLACEHOLDERS;
@@ -31,9 +32,9 @@ impl WriteId {
 
     /// The numbers under which the log remembers the answer to `op`. Below level 3 it remembers none.
     ///
-    /// The answer to a `Join` releases the cluster secret, and a repetition is answered without a look at its operation. So the
-    /// session in the log is a hash, keyed with `secret`, that also covers the invitation: only the same `Join` finds that answer,
-    /// and only under the same secret (RG-27).
+    /// The answer to a `Join` releases the cluster secret, and a repetition is answered without a look at its
+    /// operation. So the session in the log is a hash, keyed with `secret`, that also covers the invitation:
+    /// only the same `Join` finds that answer, and only under the same secret (RG-27).
     ///
     /// # Errors
     /// If the table fails.
@@ -53,7 +54,8 @@ impl WriteId {
     }
 }
 
-/// Whether the operation changes rows on behalf of its sender. There is no wildcard, so a new operation must be named here.
+/// Whether the operation changes rows on behalf of its sender. There is no wildcard, so a new operation must
+/// be named here.
 pub fn is_write(op: &Op) -> bool {
     match op {
         Op::SetFlags(_)

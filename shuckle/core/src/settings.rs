@@ -1,4 +1,5 @@
-//! The settings of directories that the registry has: how they are found, and how they go to a successor (ADR 0058).
+//! The settings of directories that the registry has: how they are found, and how they go to a successor (ADR
+//! 0058).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +12,8 @@ use crate::health::{Health, Step};
 use crate::machine::Stop;
 use crate::{handovers, schema};
 
-/// The rows by their directories, so that a request does not read them all. It holds until the next entry is applied.
+/// The rows by their directories, so that a request does not read them all. It holds until the next entry is
+/// applied.
 #[derive(Debug, Default)]
 pub(crate) struct SettingsIndex {
     /// The group's clock, which every applied entry moves.

@@ -1,6 +1,7 @@
 //! Share links, which show a file or a directory to whoever has their token (DB-5, ADR 0079).
 //!
-//! A link has no rights of its own: the dashboard reads with the present pass of its maker. Rows have only the hash of a token.
+//! A link has no rights of its own: the dashboard reads with the present pass of its maker. Rows have only
+//! the hash of a token.
 
 use std::time::Duration;
 
@@ -160,8 +161,8 @@ pub fn list(view: &dyn Table, op: &pb::ListShareLinks, now: Time) -> Result<Repl
     Ok(answer(links, None))
 }
 
-/// A link, and the pass with which it is read, which is of `epoch` at least. Only a leader that the others have confirmed may be asked: one
-/// that was replaced does not know what was revoked since.
+/// A link, and the pass with which it is read, which is of `epoch` at least. Only a leader that the others
+/// have confirmed may be asked: one that was replaced does not know what was revoked since.
 ///
 /// # Errors
 /// If the table cannot be read.

@@ -1,9 +1,10 @@
 //! One built map answers all callers until it is out of date (RG-32, ADR 0041).
 //!
-//! It has two forms, each with its own version. Daemons and people get the whole map. Clients renew only the [`routes`], which
-//! have no figures and so stay the same while the cluster is busy.
+//! It has two forms, each with its own version. Daemons and people get the whole map. Clients renew only the
+//! [`routes`], which have no figures and so stay the same while the cluster is busy.
 //!
-//! A new field of the map needs no line here. It is part of the whole map and of its version, and not of the routes.
+//! A new field of the map needs no line here. It is part of the whole map and of its version, and not of the
+//! routes.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -73,8 +74,9 @@ impl LastMap {
 }
 
 impl Health {
-    /// A map that is recent enough for `op`. It has all rows. It also has all heartbeats, except for callers that ask regularly:
-    /// they may miss those of the last `MAP_REUSED_FOR`, so that the number of builds does not grow with callers or hosts.
+    /// A map that is recent enough for `op`. It has all rows. It also has all heartbeats, except for callers
+    /// that ask regularly: they may miss those of the last `MAP_REUSED_FOR`, so that the number of builds
+    /// does not grow with callers or hosts.
     ///
     /// # Errors
     /// If the table fails.
@@ -238,8 +240,8 @@ fn without_times(mut map: pb::ClusterMapReply) -> pb::ClusterMapReply {
     map
 }
 
-/// The highest seven bits. Other programs write to the file systems of disks, too, and without this every heartbeat
-/// would give all watchers a new map.
+/// The highest seven bits. Other programs write to the file systems of disks, too, and without this every
+/// heartbeat would give all watchers a new map.
 fn about(bytes: u64) -> u64 {
     let low = (u64::BITS - bytes.leading_zeros()).saturating_sub(7);
     bytes >> low << low

@@ -1,4 +1,5 @@
-//! Which janitors are alive, which one is chosen (RG-18), which share of the files each has, and what they do together (RG-29).
+//! Which janitors are alive, which one is chosen (RG-18), which share of the files each has, and what they do
+//! together (RG-29).
 
 use std::collections::BTreeMap;
 
@@ -48,8 +49,8 @@ impl Janitor {
 }
 
 impl Janitors {
-    /// Takes a heartbeat, and returns whether it is the chosen janitor's. A new process takes the place of the one that had its
-    /// endpoint at once, since that one has ended.
+    /// Takes a heartbeat, and returns whether it is the chosen janitor's. A new process takes the place of
+    /// the one that had its endpoint at once, since that one has ended.
     pub(crate) fn hear(&mut self, report: &pb::RegisterJanitor, now: Time) -> bool {
         let endpoint = (report.host.clone(), report.address.clone());
         self.all.retain(|_, janitor| janitor.is_alive(now));
@@ -67,7 +68,8 @@ impl Janitors {
         is_chosen
     }
 
-    /// Up to when all shards' changes have reached the root. `None` unless every janitor has reported on the share that it has now.
+    /// Up to when all shards' changes have reached the root. `None` unless every janitor has reported on the
+    /// share that it has now.
     fn reported_totals(&self, now: Time) -> Option<u64> {
         let chosen = self.chosen()?;
         let sharing = sharing_upkeep(&chosen.report, &self.sharing(chosen, now));
@@ -122,7 +124,8 @@ impl Janitors {
         })
     }
 
-    /// The janitors that have a share, in the order of the shares. Without any that is alive, the last word of the chosen one stands.
+    /// The janitors that have a share, in the order of the shares. Without any that is alive, the last word
+    /// of the chosen one stands.
     fn sharing<'a>(&'a self, chosen: &'a Janitor, now: Time) -> Vec<&'a pb::RegisterJanitor> {
         let able = self.all.values().filter(|janitor| janitor.is_alive(now) && janitor.can_share());
         let mut able: Vec<_> = able.map(|janitor| &janitor.report).collect();
@@ -145,7 +148,8 @@ fn numbered(sharing: &[&pb::RegisterJanitor]) -> BTreeMap<u64, pb::JanitorShare>
     (0..count).zip(sharing).map(|(index, report)| (report.boot, pb::JanitorShare { index, count })).collect()
 }
 
-/// The janitors that share collection, tiering, totals and exports. A chosen janitor of 0.3.0 does them all, so the list is empty then.
+/// The janitors that share collection, tiering, totals and exports. A chosen janitor of 0.3.0 does them all,
+/// so the list is empty then.
 fn sharing_upkeep<'a>(
     chosen: &pb::RegisterJanitor,
     sharing: &[&'a pb::RegisterJanitor],
@@ -189,8 +193,8 @@ fn merged(chosen: &pb::RegisterJanitor, sharing: &[&pb::RegisterJanitor]) -> Vec
     tasks
 }
 
-/// The spans of all disks wait in the same queues, the most urgent first. So a disk is done when all that are as urgent are, and its own
-/// rate says little. `tasks` are sorted by urgency.
+/// The spans of all disks wait in the same queues, the most urgent first. So a disk is done when all that are
+/// as urgent are, and its own rate says little. `tasks` are sorted by urgency.
 fn forecast_repairs(tasks: &mut [pb::JanitorTask]) {
     let bytes_left = |task: &pb::JanitorTask| task.bytes_total.saturating_sub(task.bytes_done);
     let is_moving = |task: &&mut pb::JanitorTask| {
@@ -228,7 +232,8 @@ fn add_upkeep(
     }
     for ((kind, about), parts) in parts {
         let mut sum = pb::JanitorTask { kind, about, started_at: u64::MAX, ..Default::default() };
-        // Only the chosen janitor makes snapshots. What the others say of them is left from when they were chosen.
+        // Only the chosen janitor makes snapshots. What the others say of them is left from when they were
+        // chosen.
         if let Some(own) = tasks.remove(&(kind, about)) {
             (sum.old_policies, sum.old_policies_total) = (own.old_policies, own.old_policies_total);
             sum.snapshots_missing = own.snapshots_missing;
@@ -263,7 +268,8 @@ fn upkeep_state(parts: &[Part<'_>], is_paused: bool) -> String {
     states.collect::<Vec<_>>().join("; ")
 }
 
-/// Why a janitor that is not chosen could not spread its share. A state with a count of spans is left from when it was chosen.
+/// Why a janitor that is not chosen could not spread its share. A state with a count of spans is left from
+/// when it was chosen.
 fn spread_trouble(report: &pb::RegisterJanitor) -> Option<String> {
     let task = report.tasks.iter().find(|task| task.kind() == JanitorTaskSpread)?;
     let is_trouble = task.spans_total == 0 && !task.round_owed && !task.state.is_empty();
@@ -312,7 +318,8 @@ fn whole(parts: &[Part<'_>], count: usize) -> Option<pb::JanitorTask> {
     Some(task)
 }
 
-/// RG-29: only the first janitor looks at all that is on a disk, so no other can say that nothing is at risk. Any can contradict.
+/// RG-29: only the first janitor looks at all that is on a disk, so no other can say that nothing is at risk.
+/// Any can contradict.
 fn least_redundancy(first: &Part<'_>, others: &[Part<'_>]) -> u32 {
     let tasks = || others.iter().chain([first]).map(|part| part.task);
     let at_risk = tasks().filter(|task| task.least_redundancy != NOTHING_AT_RISK);

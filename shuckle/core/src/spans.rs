@@ -12,8 +12,8 @@ use crate::stores::Lead;
 pub(crate) struct Counted {
     counts: pb::SpanCounts,
     disks_hash: u64,
-    /// The counts were read after this time, since a store makes a heartbeat when the one before was answered. Zero for a new leader,
-    /// which may not have applied all entries yet.
+    /// The counts were read after this time, since a store makes a heartbeat when the one before was
+    /// answered. Zero for a new leader, which may not have applied all entries yet.
     after: Time,
 }
 
@@ -41,7 +41,8 @@ impl Health {
         for shard in groups.iter().filter_map(|place| ShardId::try_from(place.group).ok()).map(GroupId::from)
         {
             let counted = self.last_lead(shard).and_then(|lead| lead.spans.as_ref());
-            // A leader with an older map may go by other domains, and still places blocks as if a host was away.
+            // A leader with an older map may go by other domains, and still places blocks as if a host was
+            // away.
             let after =
                 counted.filter(|counted| counted.disks_hash == disks_hash).map(|counted| counted.after);
             let is_known = after.is_some() || counted.is_some_and(|counted| counted.counts.shapes.is_empty());

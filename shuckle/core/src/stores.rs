@@ -94,8 +94,8 @@ impl Health {
         Ok(raise.map_or_else(registered, |raise| log(Command::RaiseLevel(raise))))
     }
 
-    /// RG-5: one live process for each store, and one live store of a kind on each host. Returns the other one, if
-    /// there is or may be one.
+    /// RG-5: one live process for each store, and one live store of a kind on each host. Returns the other
+    /// one, if there is or may be one.
     fn one_of_a_kind(
         &self,
         row: Option<&pb::StoreRow>,
@@ -244,8 +244,8 @@ impl Health {
 
     // ---- what is known ----
 
-    /// Whether the store was heard of recently, or it is too early to draw conclusions from its silence since the
-    /// start.
+    /// Whether the store was heard of recently, or it is too early to draw conclusions from its silence since
+    /// the start.
     pub(crate) fn alive(&self, id: StoreId, now: Time) -> bool {
         match self.stores.get(&id) {
             _ if self.replaced.contains_key(&id) => false,
@@ -317,8 +317,9 @@ impl Lead {
     }
 }
 
-/// Whether the leader of a group has stepped down so recently that the heartbeat of its successor may be on its way (RG-13).
-/// Every planned move of a leader passes through this state, so it says nothing about the group's health yet.
+/// Whether the leader of a group has stepped down so recently that the heartbeat of its successor may be on
+/// its way (RG-13). Every planned move of a leader passes through this state, so it says nothing about the
+/// group's health yet.
 #[doc(hidden)]
 pub fn awaits_leader(map: &pb::ClusterMapReply, place: &pb::GroupPlace) -> bool {
     !place.alive && Health::fresh(Time(place.last_seen), Time(map.now))

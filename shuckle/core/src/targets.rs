@@ -87,8 +87,9 @@ pub(crate) fn reset(tx: &mut Tx<'_>) -> Result<(), TableError> {
     stored_hardware(tx)?.map_or(Ok(()), |hardware| store(tx, hardware.default_targets()))
 }
 
-/// Stores the first targets, when the cluster switches to level 6. Until then, the janitor has closed disks with the same flag as an
-/// admin's drain. So all such disks are marked, and putting them back into use restores the target that they allow.
+/// Stores the first targets, when the cluster switches to level 6. Until then, the janitor has closed disks
+/// with the same flag as an admin's drain. So all such disks are marked, and putting them back into use
+/// restores the target that they allow.
 pub(crate) fn migrate(tx: &mut Tx<'_>) -> Result<(), TableError> {
     for (id, row) in schema::block_services(tx)? {
         let is_closed = row.flags & (flags::DECOMMISSIONED | flags::NO_READ) == flags::DECOMMISSIONED;
@@ -144,7 +145,8 @@ pub fn check_writes_go_on(
     Ok(())
 }
 
-/// `None` if `/` has an exact layout or uses a bucket. An admin who drains disks then changes that policy, too.
+/// `None` if `/` has an exact layout or uses a bucket. An admin who drains disks then changes that policy,
+/// too.
 fn takes_large_files(map: &pb::ClusterMapReply) -> Option<bool> {
     policy::fitting(&policy::of_root(map)).filter(|_| !policy::root_spills(map))?;
     let storable = Storable::of_root(map)?;
@@ -214,7 +216,8 @@ impl LossesEffect {
 /// An admin accepts an [`offer`] with this command.
 pub const ACCEPT_OFFER: &str = "eggsctl disk set-losses auto";
 
-/// The additional redundancy that a new cluster would have on these drives, unless an admin has chosen a number of losses.
+/// The additional redundancy that a new cluster would have on these drives, unless an admin has chosen a
+/// number of losses.
 pub fn offer(map: &pb::ClusterMapReply) -> Option<LossesEffect> {
     map.layouts.as_ref().filter(|layouts| layouts.losses.is_none())?;
     let hardware = Hardware::of(map);

@@ -1,7 +1,8 @@
 //! What disks hold, also while they are away.
 //!
-//! The blocks of a dead disk still belong to files, and need room when they are rebuilt. So the disk keeps its last figures until
-//! the janitor has written its blocks elsewhere. A new leader has heard nothing of a dead disk, and takes them from its row.
+//! The blocks of a dead disk still belong to files, and need room when they are rebuilt. So the disk keeps
+//! its last figures until the janitor has written its blocks elsewhere. A new leader has heard nothing of a
+//! dead disk, and takes them from its row.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -59,8 +60,8 @@ pub(crate) fn worth_logging(
     row.used_bytes.abs_diff(report.used_bytes) > tolerated || row.host != host
 }
 
-/// Takes from disks that were given up what the janitor has rebuilt: other disks count it now. A lost disk is as
-/// large as what it holds, so that sums have no room that does not exist.
+/// Takes from disks that were given up what the janitor has rebuilt: other disks count it now. A lost disk is
+/// as large as what it holds, so that sums have no room that does not exist.
 pub(crate) fn settle(map: &mut pb::ClusterMapReply) {
     let rebuilt = |(info, state): (&pb::BlockServiceInfo, Emptying<'_>)| match state {
         _ if info.flags & (flags::STALE | flags::LOST) == 0 => None,

@@ -1,6 +1,7 @@
 //! Groups of users (RG-40).
 //!
-//! Only the registry knows groups. A group's row has its grants, a user's row names its groups, and a pass has the grants of all of them.
+//! Only the registry knows groups. A group's row has its grants, a user's row names its groups, and a pass
+//! has the grants of all of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -138,7 +139,8 @@ pub(crate) fn check_pass_room(
     if is_further && grants.len() >= PASS_GRANTS_MAX { Err(too_many_areas(name)) } else { Ok(()) }
 }
 
-/// Ends the passes of a user who no longer has all that the `former` grants gave (RG-25). Returns whether it did.
+/// Ends the passes of a user who no longer has all that the `former` grants gave (RG-25). Returns whether it
+/// did.
 pub(crate) fn renumber_if_lost(
     view: &dyn Table,
     meta: &mut pb::RegistryMetaRow,
@@ -227,7 +229,8 @@ pub(crate) mod tests {
         table
     }
 
-    /// `words` are the group, `+` or `-`, and users. `-` without users deletes the group. Returns the code of the error, or 0.
+    /// `words` are the group, `+` or `-`, and users. `-` without users deletes the group. Returns the code of
+    /// the error, or 0.
     fn group(table: &mut MemoryTable, words: &str) -> u32 {
         let words = words.split(' ').map(str::to_owned).collect::<Vec<_>>();
         let mut op = pb::ChangeUserGroup { name: words[0].clone(), ..Default::default() };

@@ -1,7 +1,8 @@
-//! Users of the cluster, people and programs: who they are, and the passes that they get for their logins (RG-25).
+//! Users of the cluster, people and programs: who they are, and the passes that they get for their logins
+//! (RG-25).
 //!
-//! The registry stores the hash of a login's secret. A plain hash is enough, because the secret is not a password: it has
-//! 32 random bytes.
+//! The registry stores the hash of a login's secret. A plain hash is enough, because the secret is not a
+//! password: it has 32 random bytes.
 
 use bytes::Bytes;
 use eggs_machine::{ByRef, Table, TableError, Tx};
@@ -79,7 +80,8 @@ pub(crate) fn request_role(view: &dyn Table, op: &pb::SetRole) -> Result<Step, S
     Ok(log(pb::registry_command::Command::SetRole(op.clone())))
 }
 
-/// Gives the user a new number with the role. The ports refuse the old number, so running programs ask for a new pass (RG-25).
+/// Gives the user a new number with the role. The ports refuse the old number, so running programs ask for a
+/// new pass (RG-25).
 pub(crate) fn set_role(tx: &mut Tx<'_>, op: &pb::SetRole) -> Result<Reply, Stop> {
     validate::user(&op.name, op.role())?;
     let mut meta = schema::meta(tx)?.ok_or_else(founding)?;
@@ -102,7 +104,8 @@ pub(crate) fn request_renewal(view: &dyn Table, op: &pb::RenewUser) -> Result<St
     Ok(log(pb::registry_command::Command::RenewUser(op.clone())))
 }
 
-/// Replaces the login of a user, and ends its passes (RG-25). Its role and grants stay, and the access keys that others have made.
+/// Replaces the login of a user, and ends its passes (RG-25). Its role and grants stay, and the access keys
+/// that others have made.
 pub(crate) fn renew(tx: &mut Tx<'_>, time: Time, op: &pb::RenewUser) -> Result<Reply, Stop> {
     validate::renew_user(op)?;
     let name = &op.name;
@@ -182,8 +185,8 @@ pub(crate) fn list(view: &dyn Table) -> Result<pb::ListUsersReply, TableError> {
     Ok(pb::ListUsersReply { users: users.collect() })
 }
 
-/// The pass for a login, or a refusal that does not say whether there is such a user. Only a leader that the others have
-/// confirmed may be asked: one that was replaced does not know who was removed since.
+/// The pass for a login, or a refusal that does not say whether there is such a user. Only a leader that the
+/// others have confirmed may be asked: one that was replaced does not know who was removed since.
 ///
 /// # Errors
 /// If the table cannot be read.
@@ -219,8 +222,9 @@ pub fn get_pass<T: Table + ?Sized>(
     pass_of(view, &meta, &op.name, &user).map(Ok)
 }
 
-/// The pass that the login of a user would get now. `None`: the user was removed or has expired, is a gateway, or has another `id`. As
-/// with [`get_pass`], only a leader that the others have confirmed may be asked.
+/// The pass that the login of a user would get now. `None`: the user was removed or has expired, is a
+/// gateway, or has another `id`. As with [`get_pass`], only a leader that the others have confirmed may be
+/// asked.
 ///
 /// # Errors
 /// If the table cannot be read.

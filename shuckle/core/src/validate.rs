@@ -1,5 +1,5 @@
-//! Checks input: limits, lengths, ids (RG-6). The same rules hold for a heartbeat before it is logged, and for a
-//! command when it is applied.
+//! Checks input: limits, lengths, ids (RG-6). The same rules hold for a heartbeat before it is logged, and
+//! for a command when it is applied.
 
 use std::collections::BTreeSet;
 

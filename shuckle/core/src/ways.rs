@@ -1,7 +1,8 @@
 //! The ways of areas: the directories that lead or led to them (ADR 0075).
 //!
-//! Only shards know where a directory is. The shell asks them, and the row of an area keeps what it has found, so that a pass needs no
-//! shard. A way only grows, because snapshots are read through the directories that an area was in.
+//! Only shards know where a directory is. The shell asks them, and the row of an area keeps what it has
+//! found, so that a pass needs no shard. A way only grows, because snapshots are read through the directories
+//! that an area was in.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,5 @@
-//! The registry's part against mishaps: it tells stores the cluster's date, and refuses purges while it is in doubt (ADR 0085).
+//! The registry's part against mishaps: it tells stores the cluster's date, and refuses purges while it is in
+//! doubt (ADR 0085).
 
 use eggs_consensus::Views;
 use eggs_proto::pb;

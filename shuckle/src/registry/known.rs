@@ -1,4 +1,5 @@
-//! What a replica knows of the cluster, for the dashboard and for metrics. One that does not lead asks the leader.
+//! What a replica knows of the cluster, for the dashboard and for metrics. One that does not lead asks the
+//! leader.
 
 use std::time::Duration;
 
@@ -16,8 +17,8 @@ use crate::state::Known;
 const ASK_MAX: Duration = Duration::from_millis(1500);
 
 impl Registry {
-    /// The present cluster for the dashboard: the map of the leader, here or on another host. Without a leader, the
-    /// last known map with the reason.
+    /// The present cluster for the dashboard: the map of the leader, here or on another host. Without a
+    /// leader, the last known map with the reason.
     ///
     /// # Errors
     /// If this shuckle is not part of a cluster yet, or is stopping.
@@ -78,7 +79,8 @@ impl Registry {
         }
     }
 
-    /// The mounts that the leader knows, on whichever host it runs. The list is empty if it does not answer, or runs an earlier version.
+    /// The mounts that the leader knows, on whichever host it runs. The list is empty if it does not answer,
+    /// or runs an earlier version.
     async fn mounts(&self) -> Vec<pb::MountInfo> {
         match self.ask_leader(Op::ListMounts(pb::ListMounts {})).await {
             Some(Answer::ListMounts(list)) => list.mounts,

@@ -34,7 +34,8 @@ impl Registry {
         }
     }
 
-    /// What a purge must spare. A `limited` caller asks for itself. Others may read everything, and ask for a user.
+    /// What a purge must spare. A `limited` caller asks for itself. Others may read everything, and ask for a
+    /// user.
     pub(super) async fn check_purge(
         &self,
         op: pb::CheckPurge,

@@ -1,7 +1,8 @@
 //! Writes that must see each other's results.
 //!
-//! A command is prepared on the applied rows, which lack the commands that are still on their way. The planner and `SetReplicas` both
-//! replace all that is wanted of a group. Without turns, a plan could undo a choice that an operator has just been told is made.
+//! A command is prepared on the applied rows, which lack the commands that are still on their way. The
+//! planner and `SetReplicas` both replace all that is wanted of a group. Without turns, a plan could undo a
+//! choice that an operator has just been told is made.
 
 use std::sync::Arc;
 
@@ -30,7 +31,8 @@ impl Turns {
         prepare: impl FnOnce(&dyn Table, Time) -> Result<Bytes, Bytes> + Send + 'static,
     ) -> Result<Applied, ConsensusError> {
         let consensus = Arc::clone(&self.0).lock_owned().await;
-        // The command stays on its way if the caller gives up, so a task keeps the turn until consensus has answered.
+        // The command stays on its way if the caller gives up, so a task keeps the turn until consensus has
+        // answered.
         let written = async move { consensus.write(GROUP, write.session, write.sequence, prepare).await };
         tokio::spawn(written).await.unwrap_or(Err(ConsensusError::Stopped))
     }

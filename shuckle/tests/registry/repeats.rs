@@ -1,4 +1,5 @@
-//! Every write is sent again after other writes and a restart. It gets its first answer, and changes nothing (RG-31).
+//! Every write is sent again after other writes and a restart. It gets its first answer, and changes nothing
+//! (RG-31).
 
 use std::collections::BTreeSet;
 

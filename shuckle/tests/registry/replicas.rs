@@ -1,5 +1,5 @@
-//! Three shuckles on loopback: founding and joining, the answers of a follower, the loss of one and of two, and a
-//! restart of all at other ports.
+//! Three shuckles on loopback: founding and joining, the answers of a follower, the loss of one and of two,
+//! and a restart of all at other ports.
 
 use std::net::SocketAddr;
 use std::path::Path;

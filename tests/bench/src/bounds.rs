@@ -1,7 +1,7 @@
 //! Upper bounds on what a build counts: fsyncs, requests, memory and bytes that are sent.
 //!
-//! Times, rates and CPU have no bounds, and neither have their ratios. They depend on the machine, so healthy code would miss a bound
-//! on a slow or busy one.
+//! Times, rates and CPU have no bounds, and neither have their ratios. They depend on the machine, so healthy
+//! code would miss a bound on a slow or busy one.
 
 use super::jobs::{COUNTS, FSYNC};
 
@@ -30,9 +30,9 @@ const BOUNDS: &[(&str, &str, u32, f64)] = &[
     ("tiers", "four_hosts_sent", 4, 1.2),
 ];
 
-/// A job, what its rows end with, and the bounds of its [`COUNTS`]: shard reads, shard writes, block calls and FUSE requests. They suit
-/// Debian's standard library of Python 3.11, and leave room for requests that a slow machine repeats. That of `random_reads`
-/// needs memory in which the kernel keeps the first pass.
+/// A job, what its rows end with, and the bounds of its [`COUNTS`]: shard reads, shard writes, block calls
+/// and FUSE requests. They suit Debian's standard library of Python 3.11, and leave room for requests that a
+/// slow machine repeats. That of `random_reads` needs memory in which the kernel keeps the first pass.
 const JOB_BOUNDS: &[(&str, &str, [f64; 4])] = &[
     ("untar", "", [0.1, 2.4, 0.8, 16.0]),
     ("untar", FSYNC, [0.1, 0.2, 0.15, 16.0]),

@@ -31,7 +31,8 @@ impl Build {
     }
 }
 
-/// Whose turn it is, by numbers. Every second run goes backwards, so that a machine that gets slower or faster favours none.
+/// Whose turn it is, by numbers. Every second run goes backwards, so that a machine that gets slower or
+/// faster favours none.
 pub fn turns(builds: usize, runs: u32) -> Vec<usize> {
     let forwards: Vec<usize> = (0..builds).collect();
     let backwards = forwards.iter().rev().copied().collect();

@@ -11,11 +11,13 @@ use eggs_tests::{Process, Up, measured_program};
 
 use super::measure;
 
-/// A start that takes longer has failed: rebuilding the state of a million files takes a minute where others work too.
+/// A start that takes longer has failed: rebuilding the state of a million files takes a minute where others
+/// work too.
 const READY_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// From the start of a cluster until it is measured. A new one uses all that its version can do by then, and the work that a start
-/// leaves for later is done. Clusters of earlier versions wait as long, so that none is measured earlier than another.
+/// From the start of a cluster until it is measured. A new one uses all that its version can do by then, and
+/// the work that a start leaves for later is done. Clusters of earlier versions wait as long, so that none is
+/// measured earlier than another.
 const SETTLE: Duration = Duration::from_secs(20);
 
 /// The port of a cluster that has a network to itself.

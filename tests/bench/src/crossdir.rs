@@ -1,11 +1,11 @@
 //! Suite `crossdir`: the operations on more than one directory.
 //!
-//! Rows of their plain name spread the clients over directories of their own; `…_shared` rows put all of them into the
-//! same one (moves: between the same two). There, new directories are on their parent's shard, which does most operations
-//! alone. In `…_spread` rows each new directory is on another shard, and the coordinator runs the operations as
-//! transactions. What an operation needs is made before the time begins. A row `…_fsyncs` says how often a log was synced
-//! for each operation, the coordinator's and all shards' together; a row `…_alone` how many percent of the operations the
-//! coordinator did not hear of.
+//! Rows of their plain name spread the clients over directories of their own; `…_shared` rows put all of them
+//! into the same one (moves: between the same two). There, new directories are on their parent's shard, which
+//! does most operations alone. In `…_spread` rows each new directory is on another shard, and the coordinator
+//! runs the operations as transactions. What an operation needs is made before the time begins. A row
+//! `…_fsyncs` says how often a log was synced for each operation, the coordinator's and all shards' together;
+//! a row `…_alone` how many percent of the operations the coordinator did not hear of.
 
 use std::sync::Arc;
 
@@ -18,7 +18,8 @@ use super::load::{Load, Operation, Worker, Workspace};
 use super::report::{Report, Sample};
 
 const CLIENTS: [u32; 3] = [1, 16, 64];
-/// Directories made before rmdir is measured, beside those that mkdir makes in one run: more than rmdir removes in one.
+/// Directories made before rmdir is measured, beside those that mkdir makes in one run: more than rmdir
+/// removes in one.
 const REMOVED_SHARE: f64 = 2.0;
 
 /// The names of an operation's rows in all places.
@@ -100,8 +101,8 @@ fn thing(worker: &Worker) -> String {
     format!("thing-{}", worker.number)
 }
 
-/// The rows of one operation in one place: each client first does `prepare`, and then, timed, `operation`; each so often at most.
-/// Returns the highest rate.
+/// The rows of one operation in one place: each client first does `prepare`, and then, timed, `operation`;
+/// each so often at most. Returns the highest rate.
 async fn measure(
     setup: &Setup,
     report: &mut Report,

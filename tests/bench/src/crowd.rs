@@ -1,6 +1,8 @@
-//! The rows `crowd_…` of the suite `meta`: so many clients that their requests queue, and the CPU of each thread of the host.
+//! The rows `crowd_…` of the suite `meta`: so many clients that their requests queue, and the CPU of each
+//! thread of the host.
 //!
-//! A host with many cores does one operation in the time that its consensus thread takes for it, because all other threads are pools.
+//! A host with many cores does one operation in the time that its consensus thread takes for it, because all
+//! other threads are pools.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -140,7 +140,8 @@ impl<'a> Load<'a> {
         self.measure(time, work).await
     }
 
-    /// Measures `work` in the turns of this build, for `time` in all. `work` gets the end of the turn, and returns how much it has done.
+    /// Measures `work` in the turns of this build, for `time` in all. `work` gets the end of the turn, and
+    /// returns how much it has done.
     pub async fn measure(
         &self,
         time: Option<Duration>,

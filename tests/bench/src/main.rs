@@ -1,13 +1,15 @@
 //! `cargo xtask bench SUITE`: how fast a release build is, and what it costs.
 //!
-//! Each suite starts `eggsctl up` in a directory of its own, loads it from this process through the client library
-//! over the real wire protocol, and counts the CPU of both processes. A row's name, clients and unit never change
-//! their meaning: figures are compared over months. `rows.txt`, which `--help` prints, says what every row is.
-//! The harness of the tests starts and ends all processes, networks and mounts, and panics if one of them fails.
+//! Each suite starts `eggsctl up` in a directory of its own, loads it from this process through the client
+//! library over the real wire protocol, and counts the CPU of both processes. A row's name, clients and unit
+//! never change their meaning: figures are compared over months. `rows.txt`, which `--help` prints, says what
+//! every row is. The harness of the tests starts and ends all processes, networks and mounts, and panics if
+//! one of them fails.
 //!
-//! Reading order: this file, `builds` and `turn` (whose turn it is), `cluster` (what is measured),
-//! `measure` (CPU, medians), `report` (rows, table), `bounds` (on what is counted), `load` (clients at work), `counted` (what the cluster did for them),
-//! then the suites `start`, `meta`, `crossdir`, `data`, `replicated`, `hosts`, `links`, `seeks`, `time`, `growth`, `mount`, `jobs`, `tiers` and `s3`.
+//! Reading order: this file, `builds` and `turn` (whose turn it is), `cluster` (what is measured), `measure`
+//! (CPU, medians), `report` (rows, table), `bounds` (on what is counted), `load` (clients at work), `counted`
+//! (what the cluster did for them), then the suites `start`, `meta`, `crossdir`, `data`, `replicated`,
+//! `hosts`, `links`, `seeks`, `time`, `growth`, `mount`, `jobs`, `tiers` and `s3`.
 
 mod bounds;
 mod builds;
@@ -76,11 +78,13 @@ struct Bench {
     beside: Vec<mount::Beside>,
     /// Measure the programs in DIR; if repeated, these builds take turns (not for mount, jobs, tiers and s3)
     ///
-    /// Each build is compared with the first one, and what it cannot do is left out. The clusters of all builds run at the same time
-    /// and are loaded in turn. Only in replicated, links, seeks, time and growth, each build measures the whole suite on new clusters, once in every run.
+    /// Each build is compared with the first one, and what it cannot do is left out. The clusters of all
+    /// builds run at the same time and are loaded in turn. Only in replicated, links, seeks, time and growth,
+    /// each build measures the whole suite on new clusters, once in every run.
     #[arg(long, value_name = "NAME=DIR", value_parser = Build::parse, conflicts_with_all = ["addr", "eggsctl"])]
     programs: Vec<Build>,
-    /// Measure only rows whose names begin with NAME, and what belongs to them (start, meta, crossdir, data, links, time, growth, jobs, tiers and s3); repeatable
+    /// Measure only rows whose names begin with NAME, and what belongs to them (start, meta, crossdir, data,
+    /// links, time, growth, jobs, tiers and s3); repeatable
     #[arg(long, value_name = "NAME")]
     row: Vec<String>,
     /// The program that is the cluster [default: the eggsctl beside this program]
@@ -110,21 +114,25 @@ enum Suite {
     Replicated,
     /// Three hosts with daemons and networks of their own, and a delay between them (needs root)
     Hosts,
-    /// Many hosts with slow links: how much of them readers, writers and repair use, beside MinIO (needs root; minio and curl are taken from PATH)
+    /// Many hosts with slow links: how much of them readers, writers and repair use, beside MinIO (needs
+    /// root; minio and curl are taken from PATH)
     Links,
     /// The requests that reach six hard disks (needs root)
     Seeks,
     /// The past: reading it, bringing it back, snapshots, collection
     Time,
-    /// Millions of small files: their costs, the waits of a neighbour, starts, one large directory, collection
+    /// Millions of small files: their costs, the waits of a neighbour, starts, one large directory,
+    /// collection
     Growth,
     /// A mount, beside the disk, the client library, and others that are mounted (needs root)
     Mount,
     /// Everyday programs on a real tree in a mount, beside the disk and others that are mounted (needs root)
     Jobs,
-    /// Buckets, the cache and peers, beside JuiceFS and rclone (needs root; minio, rclone and juicefs are taken from PATH)
+    /// Buckets, the cache and peers, beside JuiceFS and rclone (needs root; minio, rclone and juicefs are
+    /// taken from PATH)
     Tiers,
-    /// The S3 gateway, beside MinIO, Garage, SeaweedFS and JuiceFS (s5cmd, curl, the peers and redis-server are taken from PATH)
+    /// The S3 gateway, beside MinIO, Garage, SeaweedFS and JuiceFS (s5cmd, curl, the peers and redis-server
+    /// are taken from PATH)
     S3,
 }
 
@@ -133,7 +141,8 @@ impl Suite {
         format!("{self:?}").to_lowercase()
     }
 
-    /// Whether the clusters of several builds can run at the same time, because the suite passes its [`Turn`] on.
+    /// Whether the clusters of several builds can run at the same time, because the suite passes its [`Turn`]
+    /// on.
     fn passes_turns(self) -> bool {
         matches!(self, Suite::Start | Suite::Meta | Suite::Crossdir | Suite::Data | Suite::Hosts)
     }
@@ -199,13 +208,15 @@ impl Setup {
         }
     }
 
-    /// Waits until a cluster may be measured. The other builds start theirs first, so that all wait at the same time.
+    /// Waits until a cluster may be measured. The other builds start theirs first, so that all wait at the
+    /// same time.
     async fn settle(&self, cluster: &Cluster) {
         self.turn.pass().await;
         cluster.settle().await;
     }
 
-    /// Stops a cluster when the other builds have done their last measurement, which removing its data would slow down.
+    /// Stops a cluster when the other builds have done their last measurement, which removing its data would
+    /// slow down.
     async fn stop(&self, cluster: Cluster) {
         self.turn.pass().await;
         cluster.stop();

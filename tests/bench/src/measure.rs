@@ -11,12 +11,13 @@ use anyhow::{Context, Result, anyhow, bail};
 /// A page of metrics takes milliseconds.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// CPU seconds that a process has used, and the programs that it ran and that have ended: all threads, user and system. `process` is a
-/// pid or `self`.
+/// CPU seconds that a process has used, and the programs that it ran and that have ended: all threads, user
+/// and system. `process` is a pid or `self`.
 pub fn cpu_seconds(process: &str) -> Result<f64> {
     let path = format!("/proc/{process}/stat");
     let stat = std::fs::read_to_string(&path).with_context(|| path.clone())?;
-    // The name, in parentheses, may hold anything; the fields after it are fixed (proc(5)): state is the third.
+    // The name, in parentheses, may hold anything; the fields after it are fixed (proc(5)): state is the
+    // third.
     let fields = stat.rsplit_once(')').map(|(_, rest)| rest).ok_or_else(|| anyhow!("{path}: no name"))?;
     let fields: Vec<&str> = fields.split_ascii_whitespace().collect();
     let ticks = |at: usize| -> Result<u64> { Ok(fields.get(at).context("short line")?.parse()?) };
@@ -24,7 +25,8 @@ pub fn cpu_seconds(process: &str) -> Result<f64> {
     Ok(ticks as f64 / rustix::param::clock_ticks_per_second() as f64)
 }
 
-/// CPU seconds of the living threads of a process, by their names. Threads that differ only in a number at the end count together.
+/// CPU seconds of the living threads of a process, by their names. Threads that differ only in a number at
+/// the end count together.
 pub fn thread_cpu_seconds(pid: u32) -> Result<BTreeMap<String, f64>> {
     let mut threads = BTreeMap::new();
     for task in std::fs::read_dir(format!("/proc/{pid}/task"))? {

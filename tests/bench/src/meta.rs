@@ -1,8 +1,9 @@
 //! Suite `meta`: how many operations on names a cluster does in a second.
 //!
-//! A client is a [`Client`] of its own with one operation in flight. In rows of several clients each has a directory
-//! of its own, as programs mostly do; `…_shared` rows put all of them into one directory. These directories are on one
-//! shard; in `…_apart` rows each is on another. Every operation that changes something is durable when it is counted.
+//! A client is a [`Client`] of its own with one operation in flight. In rows of several clients each has a
+//! directory of its own, as programs mostly do; `…_shared` rows put all of them into one directory. These
+//! directories are on one shard; in `…_apart` rows each is on another. Every operation that changes something
+//! is durable when it is counted.
 
 use std::sync::Arc;
 use std::time::Instant;

@@ -1,5 +1,5 @@
-//! Suite `start`, with a million small files: what a start costs after an orderly stop, after SIGKILL, and when the state of the
-//! shards is gone.
+//! Suite `start`, with a million small files: what a start costs after an orderly stop, after SIGKILL, and
+//! when the state of the shards is gone.
 
 use std::path::Path;
 use std::time::Duration;
@@ -49,7 +49,8 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
     let [mut killed, mut existing, mut ratios] = [const { Vec::<Sample>::new() }; 3];
     let [mut killed_memory, mut rebuilt, mut memory] = [const { Vec::<Sample>::new() }; 3];
     for run in 0..setup.runs {
-        // A start reads all that was written to the state since the one before: that has to be the same in both.
+        // A start reads all that was written to the state since the one before: that has to be the same in
+        // both.
         let cluster = Cluster::start(&setup.eggsctl, &directory)?;
         put(&cluster, &format!("stopped-{run}"), AT_ONCE, LAST_FILES).await?;
         cluster.stop();

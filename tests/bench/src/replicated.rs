@@ -1,11 +1,12 @@
 //! Suite `replicated`: what three replicas of everything cost, beside one.
 //!
-//! A cluster of one host and one of three hosts run at the same time, each in one process, on the same disk, and take
-//! turns: what else the machine does meets both. The ratio of a row is the median of the ratios of its turns. What
-//! three machines would do side by side, this one does with the same cores: the CPU is shared, only the waiting is not.
+//! A cluster of one host and one of three hosts run at the same time, each in one process, on the same disk,
+//! and take turns: what else the machine does meets both. The ratio of a row is the median of the ratios of
+//! its turns. What three machines would do side by side, this one does with the same cores: the CPU is
+//! shared, only the waiting is not.
 //!
-//! The clients work on different shards, so that all hosts lead some of them; only the rows of `one_tree` say what it costs
-//! if they do not.
+//! The clients work on different shards, so that all hosts lead some of them; only the rows of `one_tree` say
+//! what it costs if they do not.
 //!
 //! fsyncs are those of the consensus logs, per operation and host: all hosts' together, divided by the hosts.
 
@@ -69,8 +70,8 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-/// What it costs that a tree has one leader: clients in one tree, and on different shards, in turns. The names of the rows end with
-/// `suffix`.
+/// What it costs that a tree has one leader: clients in one tree, and on different shards, in turns. The
+/// names of the rows end with `suffix`.
 pub async fn one_tree(
     setup: &Setup,
     report: &mut Report,

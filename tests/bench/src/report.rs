@@ -167,7 +167,8 @@ impl Row {
         }
     }
 
-    /// How a build compares with the first one, run by run. `None`: the first one has no such figures, or they are 0.
+    /// How a build compares with the first one, run by run. `None`: the first one has no such figures, or
+    /// they are 0.
     fn ratio(name: String, clients: u32, ratios: impl Iterator<Item = f64>) -> Option<Row> {
         let ratios: Vec<Sample> = ratios.filter(|ratio| ratio.is_finite()).map(Sample::from).collect();
         (!ratios.is_empty()).then(|| Row::new(name, clients, "of first", &ratios))

@@ -1,4 +1,5 @@
-//! Suite `start`, with a million small files: how fast they are written while backups are made, and what their restore costs.
+//! Suite `start`, with a million small files: how fast they are written while backups are made, and what
+//! their restore costs.
 
 use std::path::Path;
 use std::process::{Command, Stdio};

@@ -1,4 +1,5 @@
-//! Suite `seeks`: the requests that reach six disks of the class HDD, which are ext4 on loop devices. The metadata is elsewhere.
+//! Suite `seeks`: the requests that reach six disks of the class HDD, which are ext4 on loop devices. The
+//! metadata is elsewhere.
 
 use std::fs::File;
 use std::path::Path;

@@ -1,6 +1,7 @@
 //! Suite `time`: what the past costs. Reads of it are held against the same reads of now.
 //!
-//! Clusters of earlier versions have no past that can be read and collected. They only say how fast they make new files.
+//! Clusters of earlier versions have no past that can be read and collected. They only say how fast they make
+//! new files.
 
 mod totals;
 
@@ -28,8 +29,8 @@ const DIRECTORIES: u32 = 500;
 const FILES_IN_EACH: u32 = 40;
 /// What is collected in one run.
 const COLLECTED: u32 = 20_000;
-/// How often the collector and its pause take turns in one run. A disk is slow for a while after much was written to it, and that must not
-/// count for only one of them.
+/// How often the collector and its pause take turns in one run. A disk is slow for a while after much was
+/// written to it, and that must not count for only one of them.
 const TURNS: u32 = 3;
 /// Longer than the grace of the cluster that collects.
 const GRACE: Duration = Duration::from_secs(2);
@@ -147,7 +148,8 @@ async fn first_of_many(setup: &Setup, report: &mut Report, client: &Client) -> R
     now_and_then(setup, report, STAT_ROWS, "ops/s", first, |at| stats(setup, client, at)).await
 }
 
-/// One name among a thousand has a million versions that are older than the instant. All names have a later version, too.
+/// One name among a thousand has a million versions that are older than the instant. All names have a later
+/// version, too.
 async fn above_million(setup: &Setup, report: &mut Report, client: &Client) -> Result<()> {
     let directory = new_directory(client, "/above").await?;
     let empty = Bytes::new();
@@ -243,7 +245,8 @@ async fn bring_back(setup: &Setup, report: &mut Report, cluster: &Cluster, clien
 
 // ---- collecting ----
 
-/// In the longest steps, as the collector works when it is late or disks are nearly full. And in its usual short steps, but without its pauses.
+/// In the longest steps, as the collector works when it is late or disks are nearly full. And in its usual
+/// short steps, but without its pauses.
 async fn collect(setup: &Setup, report: &mut Report, cluster: &Cluster, client: &Client) -> Result<()> {
     let upkeep = Upkeep::new(client);
     for (row, bytes, effort) in [
@@ -314,7 +317,8 @@ async fn collect_all(
     Ok(gone)
 }
 
-/// How long one client waits for a new file while the collector works at its own pace, beside a time when it does not.
+/// How long one client waits for a new file while the collector works at its own pace, beside a time when it
+/// does not.
 async fn beside_creates(
     setup: &Setup,
     report: &mut Report,

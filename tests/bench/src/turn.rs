@@ -1,7 +1,7 @@
 //! Builds that run at the same time, of which only one is loaded at any moment.
 //!
-//! The speed of a shared machine changes within seconds, often by more than two builds differ. So their clusters run side by side, and
-//! the load passes from one to the next several times a second.
+//! The speed of a shared machine changes within seconds, often by more than two builds differ. So their
+//! clusters run side by side, and the load passes from one to the next several times a second.
 
 use std::io;
 use std::sync::Arc;
@@ -37,8 +37,9 @@ impl Turn {
         *held = Some(Arc::clone(&self.machine).lock_owned().await);
     }
 
-    /// As [`Turn::pass`], and the process of this build stands still meanwhile. Otherwise the work that it has put off would cost
-    /// the others time, and itself none. The others must pass within a second, or its time limits may expire.
+    /// As [`Turn::pass`], and the process of this build stands still meanwhile. Otherwise the work that it
+    /// has put off would cost the others time, and itself none. The others must pass within a second, or its
+    /// time limits may expire.
     pub async fn pass_frozen(&self, process: Option<u32>) -> io::Result<()> {
         let process = process.filter(|_| self.is_shared).and_then(|pid| Pid::from_raw(pid.cast_signed()));
         let send = |signal| process.map_or(Ok(()), |pid| kill_process(pid, signal));

@@ -8,7 +8,8 @@ use tokio::io::{AsyncRead, ReadBuf};
 
 use crate::{Target, at_once, csi_authority};
 
-/// The input is a byte for the size of the pieces, and the frames of HTTP/2. It also describes the fields of one valid request.
+/// The input is a byte for the size of the pieces, and the frames of HTTP/2. It also describes the fields of
+/// one valid request.
 pub const AUTHORITY: Target = Target { name: "csi-authority", check, seeds };
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -51,7 +52,8 @@ fn has_one_replacement(before: &[u8], after: &[u8]) -> bool {
     after.len() <= before.len() && (0..after.len()).any(is_at)
 }
 
-/// Encodes a field for every three bytes, by RFC 7541. Exactly the first authority must be replaced, unless it is empty.
+/// Encodes a field for every three bytes, by RFC 7541. Exactly the first authority must be replaced, unless
+/// it is empty.
 fn check_request(flags: u8, description: &[u8]) {
     let mut sent = Vec::new();
     let mut expected = Vec::new();

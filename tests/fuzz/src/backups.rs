@@ -1,4 +1,5 @@
-//! The files of a backup: manifests, and runs of records. The targets put a valid header and hash round their inputs.
+//! The files of a backup: manifests, and runs of records. The targets put a valid header and hash round their
+//! inputs.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -18,7 +19,8 @@ pub const RUN: Target = Target { name: "backup-run", check: check_run, seeds: ru
 
 const NUMBER: u64 = 7;
 const ID: u64 = 0xabc;
-/// An input names fewer runs, and a folder has fewer files. More requests come from a count that was believed.
+/// An input names fewer runs, and a folder has fewer files. More requests come from a count that was
+/// believed.
 const READS_MAX: usize = 16 << 10;
 
 #[derive(Default)]

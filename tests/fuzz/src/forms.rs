@@ -125,7 +125,8 @@ fn check_policy(json: &[u8]) -> bool {
             "S3-1: a field has no condition"
         );
     }
-    // The rewriting of what S3 takes beyond JSON must not change JSON. serde_json does not read every float back exactly.
+    // The rewriting of what S3 takes beyond JSON must not change JSON. serde_json does not read every float
+    // back exactly.
     if serde_json::from_str::<Value>(&plain).is_ok_and(|again| again == value) {
         assert_eq!(format!("{policy:?}"), format!("{:?}", Policy::parse(plain.as_bytes()).unwrap()));
     }

@@ -1,9 +1,12 @@
-//! Fuzz targets for the parsers that we wrote ourselves. `cargo xtask fuzz` runs them under libFuzzer, and `tests/seeds.rs` without it.
+//! Fuzz targets for the parsers that we wrote ourselves. `cargo xtask fuzz` runs them under libFuzzer, and
+//! `tests/seeds.rs` without it.
 //!
-//! A target takes any bytes, and panics if its parser breaks a rule. Where a checksum guards a format, the target corrects the checksum
-//! first, because the fuzzer would never guess it. The seeds are valid inputs, from our own encoders where we have one.
+//! A target takes any bytes, and panics if its parser breaks a rule. Where a checksum guards a format, the
+//! target corrects the checksum first, because the fuzzer would never guess it. The seeds are valid inputs,
+//! from our own encoders where we have one.
 //!
-//! Some parsers are private files of large crates. They are included by their paths, so that those crates need no instrumented build.
+//! Some parsers are private files of large crates. They are included by their paths, so that those crates
+//! need no instrumented build.
 
 mod authority;
 mod backups;
@@ -36,7 +39,8 @@ use std::task::{Context, Poll, Waker};
 #[derive(Debug)]
 pub struct Target {
     pub name: &'static str,
-    /// Panics if the parser breaks a rule with this input. Returns whether the input was valid, as all seeds must be.
+    /// Panics if the parser breaks a rule with this input. Returns whether the input was valid, as all seeds
+    /// must be.
     pub check: fn(&[u8]) -> bool,
     pub seeds: fn() -> Vec<Vec<u8>>,
 }

@@ -1,5 +1,5 @@
-//! Runs the target that `EGGS_FUZZ_TARGET` names under libFuzzer, after adding its seeds to the current directory, which is the corpus.
-//! Without that variable it prints the names of all targets.
+//! Runs the target that `EGGS_FUZZ_TARGET` names under libFuzzer, after adding its seeds to the current
+//! directory, which is the corpus. Without that variable it prints the names of all targets.
 
 #![no_main]
 

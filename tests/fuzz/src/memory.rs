@@ -1,6 +1,7 @@
 //! Ends the process when a parser asks for too much memory at once, as after believing a length in its input.
 //!
-//! libFuzzer's own limit needs a sanitizer, which stable Rust lacks. Its limit of resident memory misses pages that are never touched.
+//! libFuzzer's own limit needs a sanitizer, which stable Rust lacks. Its limit of resident memory misses
+//! pages that are never touched.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 
@@ -12,7 +13,8 @@ static ALLOCATOR: Bounded = Bounded;
 
 struct Bounded;
 
-// SAFETY: All memory comes from `System` and returns to it, and an allocator may refuse a request with a null pointer.
+// SAFETY: All memory comes from `System` and returns to it, and an allocator may refuse a request with a null
+// pointer.
 unsafe impl GlobalAlloc for Bounded {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         // Printing the symbols of a backtrace needs more.

@@ -1,4 +1,5 @@
-//! The packed rows of a group's state. Their CRC is checked before they are parsed, so the target begins behind it.
+//! The packed rows of a group's state. Their CRC is checked before they are parsed, so the target begins
+//! behind it.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! The policies of directories, as they are typed and as they are stored. What `policy get` prints must set the same policy again.
+//! The policies of directories, as they are typed and as they are stored. What `policy get` prints must set
+//! the same policy again.
 
 use eggs_proto::limits::{BLOCK_BYTES_MAX, CLASS_FLASH, CLASS_HDD};
 use eggs_proto::pb::{self, Policies, VersioningChange};

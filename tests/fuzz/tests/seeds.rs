@@ -1,4 +1,5 @@
-//! Runs every target on its seeds and on damaged copies of them, so that the targets keep working between two soaks.
+//! Runs every target on its seeds and on damaged copies of them, so that the targets keep working between two
+//! soaks.
 
 use eggs_fuzz::TARGETS;
 

@@ -40,7 +40,8 @@ impl Ctl {
 }
 
 impl Up {
-    /// The newest backup passes fsck, and the cluster has all blocks that it names (BK-2). This makes no new backup.
+    /// The newest backup passes fsck, and the cluster has all blocks that it names (BK-2). This makes no new
+    /// backup.
     ///
     /// # Panics
     /// When it does not, or names no block.
@@ -51,7 +52,8 @@ impl Up {
         assert!(drilled["passed"] == true && drilled["spans_read"].as_u64() > Some(0), "{drilled}");
     }
 
-    /// Makes a backup, kills the cluster, deletes its stores, and restores them. The secret stays. The caller starts the cluster again.
+    /// Makes a backup, kills the cluster, deletes its stores, and restores them. The secret stays. The caller
+    /// starts the cluster again.
     ///
     /// # Panics
     /// When a step fails.
@@ -82,7 +84,8 @@ pub fn has_backup(disk: &Path) -> bool {
     disk.join("backup").read_dir().is_ok_and(|mut files| files.next().is_some())
 }
 
-/// The files of the backups on a disk whose names begin with `kind`: `run` or `manifest`. The newest is the last.
+/// The files of the backups on a disk whose names begin with `kind`: `run` or `manifest`. The newest is the
+/// last.
 pub fn backup_files(disk: &Path, kind: &str) -> Vec<PathBuf> {
     let has_kind =
         |file: &PathBuf| file.file_name().is_some_and(|name| name.to_string_lossy().starts_with(kind));

@@ -18,7 +18,8 @@ pub fn binary(name: &str) -> PathBuf {
     path
 }
 
-/// Returns the folder with the programs of a release: those that xtask has built in this test's profile, or else their release build.
+/// Returns the folder with the programs of a release: those that xtask has built in this test's profile, or
+/// else their release build.
 ///
 /// A test that calls this is in `upgrade`, or its name ends like `_with_0_2_0`. xtask finds it by that.
 ///
@@ -39,8 +40,8 @@ fn profile_folder() -> PathBuf {
     test.parent().and_then(Path::parent).expect("tests are in TARGET/PROFILE/deps").to_owned()
 }
 
-/// The top of the checkout. The runner of the tests says where it is: a target folder used by several checkouts may
-/// hold tests another one built.
+/// The top of the checkout. The runner of the tests says where it is: a target folder used by several
+/// checkouts may hold tests another one built.
 pub fn checkout() -> PathBuf {
     let manifest =
         std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());

@@ -8,7 +8,8 @@ use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 const ROOT: &str = "/sys/fs/cgroup";
-/// Programs run in this child of the limited cgroup, so they must look at the parents of their own to find the limit.
+/// Programs run in this child of the limited cgroup, so they must look at the parents of their own to find
+/// the limit.
 const CHILD: &str = "programs";
 
 /// The cgroup is removed when this is dropped, so its programs must have ended by then.
@@ -45,7 +46,8 @@ impl MemoryCgroup {
     pub fn confine<'a>(&self, command: &'a mut Command) -> &'a mut Command {
         let members = self.path.join(CHILD).join("cgroup.procs");
         let mut members = File::options().write(true).open(members).expect("the members of a cgroup");
-        // SAFETY: the closure only calls write(2), which is safe between fork and exec. The process 0 is the caller.
+        // SAFETY: the closure only calls write(2), which is safe between fork and exec. The process 0 is the
+        // caller.
         unsafe { command.pre_exec(move || members.write_all(b"0")) }
     }
 }
@@ -57,7 +59,8 @@ impl Drop for MemoryCgroup {
     }
 }
 
-/// Returns this process's cgroup in the hierarchy of `controller`. The hierarchy of version 2 has an empty name.
+/// Returns this process's cgroup in the hierarchy of `controller`. The hierarchy of version 2 has an empty
+/// name.
 fn own_cgroup(controller: &str) -> Option<PathBuf> {
     let memberships = fs::read_to_string("/proc/self/cgroup").ok()?;
     let prefix = format!("{controller}:/");
@@ -65,7 +68,8 @@ fn own_cgroup(controller: &str) -> Option<PathBuf> {
     Some(Path::new(ROOT).join(controller).join(own))
 }
 
-/// In version 2, a cgroup with processes cannot give controllers to its children. So this returns the nearest ancestor that does.
+/// In version 2, a cgroup with processes cannot give controllers to its children. So this returns the nearest
+/// ancestor that does.
 fn parent_in_version_2() -> PathBuf {
     let delegates_memory = |cgroup: &&Path| {
         let controllers = fs::read_to_string(cgroup.join("cgroup.subtree_control")).unwrap_or_default();

@@ -12,7 +12,8 @@ use crate::{Home, OtherUser, binary};
 
 /// No single step of a test takes this long on any machine.
 pub const TOO_LONG: Duration = Duration::from_secs(120);
-/// The variable by which block services report at most 8 GiB. So health does not depend on how full the machine's disk is.
+/// The variable by which block services report at most 8 GiB. So health does not depend on how full the
+/// machine's disk is.
 pub const DISK_BYTES: (&str, &str) = ("EGGS_TEST_DISK_BYTES", "8589934592");
 /// The variable by which a new cluster keeps deleted files for less than an hour.
 pub(crate) const GRACE_SECONDS: &str = "EGGS_TEST_GRACE_SECONDS";
@@ -141,8 +142,9 @@ impl Outcome {
         self
     }
 
-    /// What was said on standard error, but for progress and the word that there is no answer yet: clusters that are busy, start or
-    /// elect may take that long. The warning about [`DISK_BYTES`] is left out, too, since [`program`] causes it.
+    /// What was said on standard error, but for progress and the word that there is no answer yet: clusters
+    /// that are busy, start or elect may take that long. The warning about [`DISK_BYTES`] is left out, too,
+    /// since [`program`] causes it.
     pub fn complaints(&self) -> Vec<&str> {
         self.stderr
             .lines()

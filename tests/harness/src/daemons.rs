@@ -12,8 +12,8 @@ use crate::{Ctl, Hosts, HostsConfig, Layout, Process, TOO_LONG, json, problems, 
 /// The only host.
 const HOST: usize = 0;
 
-/// Shuckle, shard, crossdir and two block services, without replication. Methods without a comment are those of
-/// [`Hosts`].
+/// Shuckle, shard, crossdir and two block services, without replication. Methods without a comment are those
+/// of [`Hosts`].
 #[derive(Debug)]
 pub struct Daemons(Hosts);
 

@@ -89,7 +89,8 @@ impl Connection {
         self.stream.write_all(bytes).is_ok()
     }
 
-    /// Sends a request with this body, as fast as it is read or until it is answered; the number of its stream.
+    /// Sends a request with this body, as fast as it is read or until it is answered; the number of its
+    /// stream.
     pub fn post(&mut self, path: &str, body: &[u8]) -> Option<u32> {
         let stream = self.begin(path)?;
         let pieces: Vec<&[u8]> = body.chunks(FRAME_BYTES_MAX).collect();

@@ -1,10 +1,10 @@
 //! A cluster of separate daemons: each host runs shuckle, shard, crossdir and blockd, as its [`Layout`] says.
 //!
-//! Hosts are addresses of the loopback (127.0.0.1, .2, .3), or namespaces of a [`Network`]. All of a host is in one
-//! folder, which may be deleted while it is down: the machine with its disks is lost then.
+//! Hosts are addresses of the loopback (127.0.0.1, .2, .3), or namespaces of a [`Network`]. All of a host is
+//! in one folder, which may be deleted while it is down: the machine with its disks is lost then.
 //!
-//! All hosts of an open cluster have the secret from the beginning. The first host of a closed one founds it alone, and invites the
-//! others ([`HostsConfig::closed`]).
+//! All hosts of an open cluster have the secret from the beginning. The first host of a closed one founds it
+//! alone, and invites the others ([`HostsConfig::closed`]).
 
 mod layout;
 mod whole;
@@ -38,7 +38,8 @@ pub struct HostsConfig {
     pub replica: Vec<String>,
     /// The folder with the programs that the hosts have at first; `None`: those under test.
     pub programs: Option<PathBuf>,
-    /// Whether the cluster is closed from the beginning. Then the other hosts must be invited, so use [`Hosts::prepare`].
+    /// Whether the cluster is closed from the beginning. Then the other hosts must be invited, so use
+    /// [`Hosts::prepare`].
     pub closed: bool,
     /// How long everything is kept after its death; `None`: an hour.
     pub grace_seconds: Option<u64>,
@@ -196,7 +197,8 @@ impl Hosts {
         self.first[host] = reserve_ports(loopback(host), self.config.layout.parts().len() as u16);
     }
 
-    /// Gives a host other programs, as in [`HostsConfig::programs`]: what it runs from now on is of another version.
+    /// Gives a host other programs, as in [`HostsConfig::programs`]: what it runs from now on is of another
+    /// version.
     pub fn install(&mut self, host: usize, programs: Option<&Path>) {
         self.programs[host] = programs.map(Path::to_owned);
     }

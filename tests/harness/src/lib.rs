@@ -1,9 +1,9 @@
-//! What tests and benchmarks with real programs need: the binaries, processes that never outlive a test, clusters,
-//! trees of odd files, plain HTTP and HTTP/2.
+//! What tests and benchmarks with real programs need: the binaries, processes that never outlive a test,
+//! clusters, trees of odd files, plain HTTP and HTTP/2.
 //!
-//! Tests are in `tests/`, a file for each theme. They start the real binaries (built once for a run, or
-//! those in `EGGS_BIN_DIR`) on reserved ports in scratch directories. Every wait has a deadline; chance comes
-//! from a seed that is printed and can be set with `EGGS_TEST_SEED`.
+//! Tests are in `tests/`, a file for each theme. They start the real binaries (built once for a run, or those
+//! in `EGGS_BIN_DIR`) on reserved ports in scratch directories. Every wait has a deadline; chance comes from
+//! a seed that is printed and can be set with `EGGS_TEST_SEED`.
 //!
 //! This crate is built without optimisation, so code that a benchmark times does not belong here.
 
@@ -145,7 +145,8 @@ pub fn runtime() -> tokio::runtime::Runtime {
     tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("runtime")
 }
 
-/// Waits until every host knows that all of them can do what has come since 0.1.0. In a new cluster that takes a moment.
+/// Waits until every host knows that all of them can do what has come since 0.1.0. In a new cluster that
+/// takes a moment.
 ///
 /// # Panics
 /// When it takes too long.
@@ -163,7 +164,8 @@ pub async fn until_level(client: &Client, level: u32) {
         assert!(began.elapsed() < TOO_LONG, "the cluster has not switched to level {level}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    // Each leader raises its shard when it has the new map. Until then it refuses holds, even of a file that does not exist.
+    // Each leader raises its shard when it has the new map. Until then it refuses holds, even of a file that
+    // does not exist.
     for shard in ShardId::all() {
         while let Err(error) = client.hold_files(&[InodeId::new(InodeType::File, shard, 1 << 39)]).await {
             assert!(began.elapsed() < TOO_LONG, "shard {shard} has not switched to level {level}: {error}");

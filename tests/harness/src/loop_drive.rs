@@ -1,7 +1,7 @@
 //! Drives with real file systems, on loop devices. They need root.
 //!
-//! The cluster follows a loop device to the device of its image. So each drive keeps its images in a tmpfs of its own, and counts as
-//! separate hardware.
+//! The cluster follows a loop device to the device of its image. So each drive keeps its images in a tmpfs of
+//! its own, and counts as separate hardware.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -98,7 +98,8 @@ impl LoopDrive {
         source.trim().trim_start_matches("/dev/").to_owned()
     }
 
-    /// Makes a directory for a disk, and returns its path. On btrfs it is a subvolume, which has its own device number.
+    /// Makes a directory for a disk, and returns its path. On btrfs it is a subvolume, which has its own
+    /// device number.
     ///
     /// # Panics
     /// When it cannot be made.

@@ -1,6 +1,7 @@
 //! Runs the examples of a page of the manual as a reader would: in order, in one shell, on a new cluster.
 //!
-//! The shell has a home of its own. The only change to a command is that the manual's ports become reserved ones.
+//! The shell has a home of its own. The only change to a command is that the manual's ports become reserved
+//! ones.
 
 mod page;
 

@@ -1,5 +1,6 @@
-//! A directory of a cluster, mounted for a test. Whoever touches it waits for its process, in a way that no signal ends. So each mount
-//! has a limit: after that a watchdog cuts the connection of the kernel with the process, and everything that waits gets an error.
+//! A directory of a cluster, mounted for a test. Whoever touches it waits for its process, in a way that no
+//! signal ends. So each mount has a limit: after that a watchdog cuts the connection of the kernel with the
+//! process, and everything that waits gets an error.
 
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
@@ -17,7 +18,8 @@ use crate::{Ctl, Process, TOO_LONG, until};
 const CONNECTIONS: &str = "/sys/fs/fuse/connections";
 /// No mount of a test lasts longer.
 const LIMIT: Duration = Duration::from_secs(240);
-/// Longer than a mount waits for programs that use it. Other tests make network namespaces, in each of which the mount is used, too.
+/// Longer than a mount waits for programs that use it. Other tests make network namespaces, in each of which
+/// the mount is used, too.
 const END: Duration = Duration::from_secs(90);
 
 /// Cuts a mount off after a while, unless it is dropped before.

@@ -1,4 +1,5 @@
-//! Hosts with addresses of their own on this machine: network namespaces on one bridge, and ways to cut them off.
+//! Hosts with addresses of their own on this machine: network namespaces on one bridge, and ways to cut them
+//! off.
 //!
 //! ```text
 //!   host 1        host 2        host 3       client
@@ -153,7 +154,8 @@ impl Network {
         self.hosts
     }
 
-    /// Gives a host's link this many Mbit/s in each direction, and a queue of 30 ms. `device` is the one through which it sends.
+    /// Gives a host's link this many Mbit/s in each direction, and a queue of 30 ms. `device` is the one
+    /// through which it sends.
     ///
     /// # Panics
     /// When it cannot.

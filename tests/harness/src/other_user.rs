@@ -11,10 +11,12 @@ use tempfile::TempDir;
 
 use crate::{Home, TOO_LONG, binary, run, scratch};
 
-/// The id of a user who need not exist. It is not that of `nobody`, which in containers also stands for all users that are unknown there.
+/// The id of a user who need not exist. It is not that of `nobody`, which in containers also stands for all
+/// users that are unknown there.
 const OTHER: u32 = 54_321;
 
-/// Another user than the one who runs the tests, with a folder that has `eggsctl`: the folder where that was built may be private.
+/// Another user than the one who runs the tests, with a folder that has `eggsctl`: the folder where that was
+/// built may be private.
 #[derive(Debug)]
 pub struct OtherUser {
     home: TempDir,

@@ -10,7 +10,8 @@ use rustix::process::{Pid, Signal, kill_process};
 /// How often what cannot be waited for is looked at.
 const LOOK_INTERVAL: Duration = Duration::from_millis(5);
 
-/// The output of a process that has ended may still be in its pipes. A child of it may keep those open for ever.
+/// The output of a process that has ended may still be in its pipes. A child of it may keep those open for
+/// ever.
 const LAST_WORDS: Duration = Duration::from_secs(2);
 
 /// A running program. Killed with SIGKILL when dropped.

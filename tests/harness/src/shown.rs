@@ -20,7 +20,8 @@ pub struct Shown {
     /// `None` for a directory.
     pub mtime: Option<Time>,
     pub xattrs: Vec<(Bytes, Bytes)>,
-    /// The length and the CRC of the bytes that were read: the contents of a file, or the target of a symbolic link.
+    /// The length and the CRC of the bytes that were read: the contents of a file, or the target of a
+    /// symbolic link.
     pub contents: (usize, u32),
 }
 

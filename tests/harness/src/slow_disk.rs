@@ -1,5 +1,5 @@
-//! A disk that is slow: a file system of its own that is frozen most of the time. What writes to it waits in the
-//! kernel until it thaws, as for a device that does not keep up; nothing of ours knows.
+//! A disk that is slow: a file system of its own that is frozen most of the time. What writes to it waits in
+//! the kernel until it thaws, as for a device that does not keep up; nothing of ours knows.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -33,7 +33,8 @@ pub struct SlowDisk {
 }
 
 impl SlowDisk {
-    /// A file system of at most `bytes` at the folder `at`, as fast as memory for now. Root has no more of it than others.
+    /// A file system of at most `bytes` at the folder `at`, as fast as memory for now. Root has no more of it
+    /// than others.
     ///
     /// # Panics
     /// Without root, a loop device or room for it.
@@ -106,7 +107,8 @@ impl SlowDisk {
         must_succeed(Command::new("sh").args(["-c", script, "sh"]).arg(&self.image).arg(&self.at));
     }
 
-    /// Loses what has not reached the device, as a power cut does, and mounts what is left. Its users must have ended.
+    /// Loses what has not reached the device, as a power cut does, and mounts what is left. Its users must
+    /// have ended.
     ///
     /// # Panics
     /// When it is not mounted any more, or cannot be mounted again.
@@ -121,7 +123,8 @@ impl SlowDisk {
         // SAFETY: this request reads one `u32`, and writes nothing.
         unsafe { ioctl(&root, Setter::<SHUTDOWN, u32>::new(NO_LOG_FLUSH)) }.expect("a shutdown");
         drop(root);
-        // A mount namespace of another test may keep the dead file system, and with it the image. So a copy is mounted.
+        // A mount namespace of another test may keep the dead file system, and with it the image. So a copy
+        // is mounted.
         let script = r#"umount -l "$2" && cp --sparse=always "$1" "$1.cut" && mv "$1.cut" "$1" && mount -o loop "$1" "$2""#;
         must_succeed(Command::new("sh").args(["-c", script, "sh"]).arg(&self.image).arg(&self.at));
     }

@@ -17,7 +17,8 @@ pub struct StoredBlock {
     pub size: u32,
 }
 
-/// The blocks on a disk that are not erased, in the order they lie; of one that is in use, those of some instant.
+/// The blocks on a disk that are not erased, in the order they lie; of one that is in use, those of some
+/// instant.
 ///
 /// # Panics
 /// When it is no disk.

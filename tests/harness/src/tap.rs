@@ -62,7 +62,8 @@ fn search(socket: &OwnedFd, words: &[String], stop: &AtomicBool) -> Vec<BTreeSet
     let mut seen = vec![BTreeSet::new(); words.len()];
     let mut frame = vec![0; FRAME_BYTES_MAX];
     loop {
-        // In the end, what has come is read. Hosts always say something, so nobody waits until they are silent.
+        // In the end, what has come is read. Hosts always say something, so nobody waits until they are
+        // silent.
         let ends = stop.load(Ordering::Relaxed);
         let flags = if ends { RecvFlags::DONTWAIT } else { RecvFlags::empty() };
         let length = match recv(socket, &mut frame[..], flags) {

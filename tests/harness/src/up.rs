@@ -39,7 +39,8 @@ impl Up {
         Up::ready(process, data)
     }
 
-    /// Starts a new cluster that keeps deleted files for a few seconds, not for an hour, if no policy keeps them.
+    /// Starts a new cluster that keeps deleted files for a few seconds, not for an hour, if no policy keeps
+    /// them.
     ///
     /// # Panics
     /// When it does not start.
@@ -55,7 +56,8 @@ impl Up {
         Up::start_to_collect_with(data, seconds, &["--collect-interval", "200ms", "--garbage-interval", "1s"])
     }
 
-    /// The same with other options. Without any, the collector is as slow to look and to hurry as in every cluster.
+    /// The same with other options. Without any, the collector is as slow to look and to hurry as in every
+    /// cluster.
     ///
     /// # Panics
     /// When it does not start.

@@ -2,7 +2,8 @@
 
 use std::process::Command;
 
-/// Runs the calling test again in a process of its own, and returns true when it has passed there. In that process it returns false.
+/// Runs the calling test again in a process of its own, and returns true when it has passed there. In that
+/// process it returns false.
 ///
 /// # Panics
 /// When the test fails there.

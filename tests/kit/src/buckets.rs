@@ -1,4 +1,5 @@
-//! Real servers for buckets, on loopback, with made-up keys and without reports of their usage. rclone is the independent client.
+//! Real servers for buckets, on loopback, with made-up keys and without reports of their usage. rclone is the
+//! independent client.
 
 use std::fs::File;
 use std::net::{SocketAddr, TcpStream};

@@ -1,4 +1,5 @@
-//! Home directories of tests, so that no test reads or changes the cluster, login or cache of the user who runs it.
+//! Home directories of tests, so that no test reads or changes the cluster, login or cache of the user who
+//! runs it.
 //!
 //! Each test has a [`Home`] for the programs that it starts. Libraries in the test's own process read the
 //! environment, which all threads share: [`isolate_process!`](crate::isolate_process) changes that before
@@ -56,7 +57,8 @@ thread_local! {
 pub struct Home(PathBuf);
 
 impl Home {
-    /// The home of the calling thread. A thread that a test starts has another one, unless it calls [`Home::enter`].
+    /// The home of the calling thread. A thread that a test starts has another one, unless it calls
+    /// [`Home::enter`].
     pub fn current() -> Home {
         CURRENT.with_borrow_mut(|current| current.get_or_insert_with(Home::create).clone())
     }
@@ -120,8 +122,8 @@ pub unsafe extern "C" fn replace_environment() {
     }
 }
 
-/// Hides the user's login, data, cache and settings from this test program, and from programs that inherit its
-/// environment. Call it once, at the top level.
+/// Hides the user's login, data, cache and settings from this test program, and from programs that inherit
+/// its environment. Call it once, at the top level.
 #[macro_export]
 macro_rules! isolate_process {
     () => {

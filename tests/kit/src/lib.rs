@@ -1,5 +1,5 @@
-//! What the tests of all crates share: how a test runs alone, its own home and ports, and servers that stand in for clouds. It
-//! imports nothing of ours.
+//! What the tests of all crates share: how a test runs alone, its own home and ports, and servers that stand
+//! in for clouds. It imports nothing of ours.
 
 mod alone;
 mod buckets;

@@ -1,7 +1,8 @@
 //! Ports that belong to a test until it ends, also while none of its programs listens there.
 //!
-//! A socket that is bound and does not listen holds each port. The kernel then gives the port to no other socket, and refuses
-//! connections to it. Servers bind with `SO_REUSEADDR`, so they can listen there all the same.
+//! A socket that is bound and does not listen holds each port. The kernel then gives the port to no other
+//! socket, and refuses connections to it. Servers bind with `SO_REUSEADDR`, so they can listen there all the
+//! same.
 
 use std::cell::RefCell;
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
@@ -11,8 +12,8 @@ use std::os::fd::OwnedFd;
 
 use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, socket_with, sockopt};
 
-/// Reserved ports are below those that Linux gives to connections, and above those that programs refuse: browsers do not connect to
-/// 10080, and MinIO keeps 13333 for its console, also when that is off.
+/// Reserved ports are below those that Linux gives to connections, and above those that programs refuse:
+/// browsers do not connect to 10080, and MinIO keeps 13333 for its console, also when that is off.
 const PORTS: Range<u16> = 14_000..32_000;
 const TRIES: usize = 1000;
 

@@ -8,7 +8,8 @@ use std::thread::{sleep, spawn};
 use std::time::{Duration, Instant};
 
 const PIECE_BYTES: usize = 256 << 10;
-/// A connection that has been idle may send at once what the rate allows in this time. So threads that wake late lose nothing.
+/// A connection that has been idle may send at once what the rate allows in this time. So threads that wake
+/// late lose nothing.
 const BURST: Duration = Duration::from_millis(10);
 
 /// What a rule knows of a request.

@@ -19,8 +19,8 @@ impl Protocol {
         state.driver.jobs[transaction].phase = Phase::Queued { cleared };
     }
 
-    /// Each queue is strictly first come, first served, so a transaction has all its locks if nothing before it
-    /// conflicts with it.
+    /// Each queue is strictly first come, first served, so a transaction has all its locks if nothing before
+    /// it conflicts with it.
     fn has_locks(&self, state: &State, transaction: Transaction) -> bool {
         let queue = &state.driver.queue;
         let before = queue.iter().map(|&t| usize::from(t)).take_while(|&t| t != transaction);
@@ -153,7 +153,8 @@ impl Protocol {
         }
     }
 
-    /// Checks that a refusal is true when it is decided, if the driver is the newest one and can have it recorded.
+    /// Checks that a refusal is true when it is decided, if the driver is the newest one and can have it
+    /// recorded.
     fn check_refusal(&self, state: &mut State, transaction: Transaction, reply: Reply) {
         let was_true = reply == Reply::Loop && has(state.was_loop, transaction);
         let newest = state.driver.stage == Stage::Made { number: state.number };
@@ -269,7 +270,8 @@ impl Protocol {
         }
     }
 
-    /// The end is durable: a refusal for what was read is answered now, and the shards forget the transaction.
+    /// The end is durable: a refusal for what was read is answered now, and the shards forget the
+    /// transaction.
     pub(crate) fn on_finished(&self, state: &mut State, transaction: Transaction, reply: Reply) {
         let phase = state.driver.jobs[transaction].phase;
         // The end was proposed by another driver.
@@ -282,8 +284,8 @@ impl Protocol {
         self.release(state, transaction);
     }
 
-    /// Forgets at once, which is the worst case. A late step is refused below the floor, or cannot be that late
-    /// (XD-10).
+    /// Forgets at once, which is the worst case. A late step is refused below the floor, or cannot be that
+    /// late (XD-10).
     fn forget(&self, state: &mut State, transaction: Transaction) {
         state.steps[transaction] = Default::default();
         state.forgotten |= bit(transaction);

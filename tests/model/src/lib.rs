@@ -1,92 +1,101 @@
-//! A model of how the coordinator keeps directories a tree. Tests search every state that the model can reach.
+//! A model of how the coordinator keeps directories a tree. Tests search every state that the model can
+//! reach.
 //!
-//! This is not the code that runs. It contains only the rules by which moves, exchanges, removals, undeletions and
-//! purges of directories run side by side, for a few directories and transactions, with every order of messages, log
-//! entries and losses of the driver. Tests show that the rules keep their promises, and that something goes wrong
-//! without any one of them ([`Weakness`]). To change the rules in `crossdir/core`, change them here first.
+//! This is not the code that runs. It contains only the rules by which moves, exchanges, removals,
+//! undeletions and purges of directories run side by side, for a few directories and transactions, with every
+//! order of messages, log entries and losses of the driver. Tests show that the rules keep their promises,
+//! and that something goes wrong without any one of them ([`Weakness`]). To change the rules in
+//! `crossdir/core`, change them here first.
 //!
 //! # The rules
 //!
 //! A move of `t` from `q` to `p`:
 //! 0. `Begin` is recorded. Ids follow the order in which transactions are recorded.
-//! 1. The move asks for all its base locks at once. Each queue is strictly first come, first served. Both edges are
-//!    locked exclusive; `p`, `q` and `t` shared. (An rmdir locks edge and directory exclusive, the parent shared.) The
-//!    move releases its locks when it is over.
-//! 2. It reads the ancestors of `p`, one owner after the other, up to the root. It stops earlier if it meets `t`, which
-//!    would be a loop, or a removed directory. If it meets `t` further up than in `p` itself, it reads `p` once more: if
-//!    `p` is removed by now, that is what it has found, and not a loop.
+//! 1. The move asks for all its base locks at once. Each queue is strictly first come, first served. Both
+//!    edges are locked exclusive; `p`, `q` and `t` shared. (An rmdir locks edge and directory exclusive, the
+//!    parent shared.) The move releases its locks when it is over.
+//! 2. It reads the ancestors of `p`, one owner after the other, up to the root. It stops earlier if it meets
+//!    `t`, which would be a loop, or a removed directory. If it meets `t` further up than in `p` itself, it
+//!    reads `p` once more: if `p` is removed by now, that is what it has found, and not a loop.
 //! 3. Then the driver decides.
-//!    - The move waits if one of these ancestors is the target of another move that is clear and unfinished. It also
-//!      waits if `t` is among the ancestors that an older waiting move has read, unless it is to be refused. It keeps
-//!      its place among the waiting moves until it is clear or refused, and reads again when another clear or waiting
-//!      move is over and nothing known blocks it any more.
-//!    - If nothing blocks it, but a clear move of one of these ancestors ended since it began to read, it reads again
-//!      at once.
+//!    - The move waits if one of these ancestors is the target of another move that is clear and unfinished.
+//!      It also waits if `t` is among the ancestors that an older waiting move has read, unless it is to be
+//!      refused. It keeps its place among the waiting moves until it is clear or refused, and reads again
+//!      when another clear or waiting move is over and nothing known blocks it any more.
+//!    - If nothing blocks it, but a clear move of one of these ancestors ended since it began to read, it
+//!      reads again at once.
 //!    - Otherwise what it read is true, and the move is refused (4) or clear (5).
-//! 4. A refused move blocks no other move from now on. Its refusal is proposed to the log. The caller is answered, and
-//!    the locks are released, only when the log has applied it.
-//! 5. A clear move counts as clear from now on, until it is over. Its clearance is proposed to the log, which ignores
-//!    it for a finished transaction.
-//! 6. When the clearance is applied, the steps follow: LockEdge, LinkEdge (this decides; if refused, UnlockEdge),
-//!    SetOwner, the answer to the caller, UnlinkEdge. Then the move is over: its locks are released, its end is
-//!    proposed, and the shards forget it when the end is applied. Until then a shard remembers the outcome of each step
-//!    (XD-1).
+//! 4. A refused move blocks no other move from now on. Its refusal is proposed to the log. The caller is
+//!    answered, and the locks are released, only when the log has applied it.
+//! 5. A clear move counts as clear from now on, until it is over. Its clearance is proposed to the log, which
+//!    ignores it for a finished transaction.
+//! 6. When the clearance is applied, the steps follow: LockEdge, LinkEdge (this decides; if refused,
+//!    UnlockEdge), SetOwner, the answer to the caller, UnlinkEdge. Then the move is over: its locks are
+//!    released, its end is proposed, and the shards forget it when the end is applied. Until then a shard
+//!    remembers the outcome of each step (XD-1).
 //!
-//! A move over an empty directory also locks that one exclusive. It sends LockDirectory for it before LinkEdge, and
-//! RemoveDirectory at the end, or UnlockDirectory if LinkEdge is refused. `p` may be `q`; then there is no SetOwner.
+//! A move over an empty directory also locks that one exclusive. It sends LockDirectory for it before
+//! LinkEdge, and RemoveDirectory at the end, or UnlockDirectory if LinkEdge is refused. `p` may be `q`; then
+//! there is no SetOwner.
 //!
-//! An exchange of `t` in `q` and `u` in `p` follows these rules as two moves at once. It makes one claim with two
-//! targets, and reads the ancestors of `p` and then those of `q` that it has not read yet. Its LinkEdge makes `u`'s
-//! name lead to `t`. After two SetOwners, its UnlinkEdge makes the locked name of `t` lead to `u`.
+//! An exchange of `t` in `q` and `u` in `p` follows these rules as two moves at once. It makes one claim with
+//! two targets, and reads the ancestors of `p` and then those of `q` that it has not read yet. Its LinkEdge
+//! makes `u`'s name lead to `t`. After two SetOwners, its UnlinkEdge makes the locked name of `t` lead to
+//! `u`.
 //!
-//! An undelete locks both edges and the directory exclusive, both parents shared. It locks the directory on its shard
-//! and gives it an owner, then gives it its name, and unlocks it. Where the directory died, the name takes one step;
-//! elsewhere the dead edge is locked before LinkEdge and freed after it. A purge locks edge and directory exclusive,
-//! the parent shared. It locks the directory on its shard, which needs it to have no entries, living or dead, then
-//! deletes the dead edge, and then the directory. Both read no ancestors and claim nothing.
+//! An undelete locks both edges and the directory exclusive, both parents shared. It locks the directory on
+//! its shard and gives it an owner, then gives it its name, and unlocks it. Where the directory died, the
+//! name takes one step; elsewhere the dead edge is locked before LinkEdge and freed after it. A purge locks
+//! edge and directory exclusive, the parent shared. It locks the directory on its shard, which needs it to
+//! have no entries, living or dead, then deletes the dead edge, and then the directory. Both read no
+//! ancestors and claim nothing.
 //!
-//! A shard may remove an empty directory by itself, at any moment, if the name and all in the directory is free of locks
-//! and the directory is owned by the one with the name. The coordinator does not know of it, and its locks do not stop
-//! it. But what was removed comes back only by an undelete, which needs the directory exclusively (XD-13). So if LinkEdge
-//! finds `p`, then `p` was there all the time since the move has its locks, and so was all above it.
+//! A shard may remove an empty directory by itself, at any moment, if the name and all in the directory is
+//! free of locks and the directory is owned by the one with the name. The coordinator does not know of it,
+//! and its locks do not stop it. But what was removed comes back only by an undelete, which needs the
+//! directory exclusively (XD-13). So if LinkEdge finds `p`, then `p` was there all the time since the move
+//! has its locks, and so was all above it.
 //!
-//! A host that becomes leader proposes TakeOver. When that is applied, it reads the rows and makes a driver from them.
-//! The log counts TakeOvers, and the driver's number is the count in the rows it read. Clearances and ends carry this
-//! number, and the log ignores them if there was another TakeOver since. A driver that learns of another TakeOver is
-//! dropped, and a new one is made. The new driver first continues the moves that are cleared and unfinished, from
-//! LockEdge on, then the other transactions from rule 1 on; both in the order of their ids. It ignores log entries that
-//! it did not propose itself.
+//! A host that becomes leader proposes TakeOver. When that is applied, it reads the rows and makes a driver
+//! from them. The log counts TakeOvers, and the driver's number is the count in the rows it read. Clearances
+//! and ends carry this number, and the log ignores them if there was another TakeOver since. A driver that
+//! learns of another TakeOver is dropped, and a new one is made. The new driver first continues the moves
+//! that are cleared and unfinished, from LockEdge on, then the other transactions from rule 1 on; both in the
+//! order of their ids. It ignores log entries that it did not propose itself.
 //!
 //! # What is checked
 //!
 //! In every state:
 //! - No directory is its own ancestor.
 //! - A living directory has one visible name (XD-12), and a removed directory contains no name.
-//! - Of a directory's names and deaths, one owns it (SH-16). A death is undone at most once. A purged directory never
-//!   comes back, nor does anything in it.
+//! - Of a directory's names and deaths, one owns it (SH-16). A death is undone at most once. A purged
+//!   directory never comes back, nor does anything in it.
 //! - No step is refused that cannot be refused.
 //! - A refusal is true when the newest driver decides it.
 //! - Each caller gets one answer. It is the answer that is recorded, and it is true.
 //!
-//! At the end, everything is finished and answered, no lock is left, and owners and edges agree. No run returns to an
-//! earlier state, so every run ends: nothing waits for ever.
+//! At the end, everything is finished and answered, no lock is left, and owners and edges agree. No run
+//! returns to an earlier state, so every run ends: nothing waits for ever.
 //!
 //! # What is left out
 //!
-//! - Time, and so repetition. A message that is sent twice has the effect of one, as outcomes are remembered. A lost
-//!   message is the same as a late one.
-//! - Delayed answers. An answer arrives when its step runs, and the driver learns of a log entry when it is applied. A
-//!   driver that learns late behaves like one that acts late.
-//! - Most of what lost drivers do. Only the messages that a lost driver has sent still arrive. In scenarios with
-//!   [`Scenario::lingering`] it continues beside the next driver, and learns what is applied until the next TakeOver.
-//!   Messages and proposals that can have no effect any more are dropped at once, to save states.
-//! - The delay before the shards forget. They forget at once, and late steps are refused because of the floor (XD-10).
-//! - mkdir and files. mkdir changes no owner, and files have none. A file is undeleted like a directory, without the
-//!   first and the last step, and an exchange of a directory and a file is a move of the directory.
+//! - Time, and so repetition. A message that is sent twice has the effect of one, as outcomes are remembered.
+//!   A lost message is the same as a late one.
+//! - Delayed answers. An answer arrives when its step runs, and the driver learns of a log entry when it is
+//!   applied. A driver that learns late behaves like one that acts late.
+//! - Most of what lost drivers do. Only the messages that a lost driver has sent still arrive. In scenarios
+//!   with [`Scenario::lingering`] it continues beside the next driver, and learns what is applied until the
+//!   next TakeOver. Messages and proposals that can have no effect any more are dropped at once, to save
+//!   states.
+//! - The delay before the shards forget. They forget at once, and late steps are refused because of the floor
+//!   (XD-10).
+//! - mkdir and files. mkdir changes no owner, and files have none. A file is undeleted like a directory,
+//!   without the first and the last step, and an exchange of a directory and a file is a move of the
+//!   directory.
 //! - The limit on the depth of the tree.
 //!
-//! The search is written out here ([`search()`]), as it takes one page. The library for it would bring a web server
-//! that cannot be left out.
+//! The search is written out here ([`search()`]), as it takes one page. The library for it would bring a web
+//! server that cannot be left out.
 
 mod check;
 mod dead;
@@ -133,14 +142,15 @@ pub enum Weakness {
     AnyDriverClears,
     /// The log accepts ends from any driver.
     AnyDriverFinishes,
-    /// A driver is made from the rows as they were when the last driver was lost, not as they are after its own
-    /// TakeOver.
+    /// A driver is made from the rows as they were when the last driver was lost, not as they are after its
+    /// own TakeOver.
     ViewBeforeTakeOver,
-    /// A driver continues when another TakeOver is applied, which an earlier attempt proposed before it was lost.
+    /// A driver continues when another TakeOver is applied, which an earlier attempt proposed before it was
+    /// lost.
     IgnoreReplaced,
-    /// A host whose TakeOver is applied reads its rows only after another driver has been made, and so gets that
-    /// driver's number. (The number is the one in the rows, not that of its own TakeOver. So both drivers could have
-    /// their decisions recorded.)
+    /// A host whose TakeOver is applied reads its rows only after another driver has been made, and so gets
+    /// that driver's number. (The number is the one in the rows, not that of its own TakeOver. So both
+    /// drivers could have their decisions recorded.)
     LateView,
     /// An undelete leaves the dead edge as owner.
     DeathStaysOwned,
@@ -160,20 +170,23 @@ pub enum Weakness {
     ReplaceUnlocked,
     /// A move within one directory sets the owner, too.
     SetSameOwner,
-    /// Moves do not wait behind older waiting moves. This rule is for fairness among many moves, which a few cannot
-    /// show.
+    /// Moves do not wait behind older waiting moves. This rule is for fairness among many moves, which a few
+    /// cannot show.
     OvertakeWaiting,
-    /// A new driver queues cleared moves by id, among the others. This does no harm: an older transaction that
-    /// conflicts with a cleared move was over before that move was cleared. So it is cleared itself, or an rmdir, or
-    /// finished, as a refused move keeps its locks until the refusal is recorded. None of these waits to be cleared.
+    /// A new driver queues cleared moves by id, among the others. This does no harm: an older transaction
+    /// that conflicts with a cleared move was over before that move was cleared. So it is cleared itself, or
+    /// an rmdir, or finished, as a refused move keeps its locks until the refusal is recorded. None of these
+    /// waits to be cleared.
     ClearedKeepTheirPlace,
     /// A refused move releases its locks before the refusal is recorded. This is harmful with
-    /// [`ClearedKeepTheirPlace`](Weakness::ClearedKeepTheirPlace), and later transactions could run first (XD-7).
+    /// [`ClearedKeepTheirPlace`](Weakness::ClearedKeepTheirPlace), and later transactions could run first
+    /// (XD-7).
     RefusedKeepNoLocks,
-    /// The log accepts ends from any driver if they follow from steps. The shards remember these steps, so the new
-    /// driver comes to the same end.
+    /// The log accepts ends from any driver if they follow from steps. The shards remember these steps, so
+    /// the new driver comes to the same end.
     AnyDriverFinishesSteps,
-    /// The log clears finished transactions. This does no harm: a driver that clears moves knows of every finished one.
+    /// The log clears finished transactions. This does no harm: a driver that clears moves knows of every
+    /// finished one.
     ClearTheFinished,
 }
 
@@ -239,7 +252,8 @@ impl Protocol {
         STEPS.into_iter().filter(move |&step| has(sent, step as usize) && runs(step))
     }
 
-    /// Drops messages that can have no effect: their step is done, and the driver does not wait for the answer.
+    /// Drops messages that can have no effect: their step is done, and the driver does not wait for the
+    /// answer.
     fn drop_idle_messages(state: &mut State) {
         for transaction in 0..state.begun {
             let at = state.driver.jobs[transaction].phase;

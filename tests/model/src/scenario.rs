@@ -74,8 +74,8 @@ pub struct Scenario {
     pub edges: Vec<EdgeName>,
     /// For each edge, the directory that it leads to at first.
     pub living: Vec<Option<Directory>>,
-    /// The names that have died or may die, and the directories they led to: those dead at first, and one for every
-    /// rmdir and removal.
+    /// The names that have died or may die, and the directories they led to: those dead at first, and one for
+    /// every rmdir and removal.
     pub deaths: Vec<(EdgeId, Directory)>,
     /// The directories that are removed at first, and owned by their deaths.
     pub removed: Vec<Directory>,
@@ -129,8 +129,8 @@ impl Scenario {
         self.push(Op::Move { target, old, new, over })
     }
 
-    /// All scenarios with a move over another directory, before and after every other transaction, on every tree. Beside
-    /// an undelete or purge of the replaced directory, shards may remove both.
+    /// All scenarios with a move over another directory, before and after every other transaction, on every
+    /// tree. Beside an undelete or purge of the replaced directory, shards may remove both.
     pub fn every_replacement(directories: u8, crashes: u8) -> Vec<Scenario> {
         let mut scenarios = Vec::new();
         for tree in trees(directories) {
@@ -204,8 +204,8 @@ impl Scenario {
         self.push(Op::Purge { target, death })
     }
 
-    /// All scenarios with an undelete or purge of a directory that is dead at first or is removed: before and after
-    /// every other transaction and each other, on every tree.
+    /// All scenarios with an undelete or purge of a directory that is dead at first or is removed: before and
+    /// after every other transaction and each other, on every tree.
     pub fn every_undelete_and_purge(directories: u8, crashes: u8) -> Vec<Scenario> {
         let mut scenarios = Vec::new();
         for tree in trees(directories) {
@@ -226,8 +226,9 @@ impl Scenario {
         scenarios
     }
 
-    /// All scenarios with two transactions beside which the shards may remove every directory, on every tree: from where
-    /// it is at first, and from where the first transaction moves it. The second may undelete or purge what was removed.
+    /// All scenarios with two transactions beside which the shards may remove every directory, on every tree:
+    /// from where it is at first, and from where the first transaction moves it. The second may undelete or
+    /// purge what was removed.
     pub fn every_removal(directories: u8, crashes: u8) -> Vec<Scenario> {
         let mut scenarios = Vec::new();
         for tree in trees(directories) {
@@ -268,8 +269,8 @@ impl Scenario {
         self.push(Op::Exchange { one, edge, other, other_edge })
     }
 
-    /// All scenarios with an exchange of two directories that have not moved, before and after every other transaction,
-    /// on every tree.
+    /// All scenarios with an exchange of two directories that have not moved, before and after every other
+    /// transaction, on every tree.
     pub fn every_exchange(directories: u8, crashes: u8) -> Vec<Scenario> {
         let mut scenarios = Vec::new();
         for tree in trees(directories) {
@@ -297,9 +298,9 @@ impl Scenario {
         all.filter(may_be).map(with).collect()
     }
 
-    /// All scenarios with two transactions on a tree of the root and `directories` more. Each transaction moves or
-    /// removes a directory from where it is at first. The second may also name a place where the directory is not, or
-    /// not yet.
+    /// All scenarios with two transactions on a tree of the root and `directories` more. Each transaction
+    /// moves or removes a directory from where it is at first. The second may also name a place where the
+    /// directory is not, or not yet.
     pub fn every_pair(directories: u8, crashes: u8) -> Vec<Scenario> {
         let mut scenarios = Vec::new();
         for tree in trees(directories) {

@@ -19,7 +19,8 @@ pub trait Model {
     /// # Errors
     /// What must never be.
     fn always(&self, state: &Self::State) -> Result<(), Violation>;
-    /// Whether nothing has to happen any more. Actions that may but need not happen, such as a crash, do not count.
+    /// Whether nothing has to happen any more. Actions that may but need not happen, such as a crash, do not
+    /// count.
     fn is_end(&self, actions: &[Self::Action]) -> bool;
     /// # Errors
     /// What must not be so in the end.
@@ -39,8 +40,9 @@ pub struct SearchResult {
 
 /// Searches all states, or those up to the first bad one.
 ///
-/// If `always` holds in every state, `at_the_end` holds in every end state, and no state leads back to itself, then
-/// every run ends well: there is no deadlock and no endless wait, and this needs no assumption of fairness.
+/// If `always` holds in every state, `at_the_end` holds in every end state, and no state leads back to
+/// itself, then every run ends well: there is no deadlock and no endless wait, and this needs no assumption
+/// of fairness.
 ///
 /// # Panics
 /// If there are more than `states_max` states.
@@ -96,8 +98,8 @@ impl<A> Search<A> {
         SearchResult { states: self.parents.len(), depth, ends: self.ends, counterexample }
     }
 
-    /// Finds a state on a circle, or behind one. It removes states to which no edge leads until none is left to remove;
-    /// what remains is on a circle or behind one.
+    /// Finds a state on a circle, or behind one. It removes states to which no edge leads until none is left
+    /// to remove; what remains is on a circle or behind one.
     fn circle(&self) -> Option<usize> {
         let mut coming = vec![0u32; self.parents.len()];
         let mut starts = vec![0u32; self.parents.len() + 1];

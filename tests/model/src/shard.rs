@@ -5,8 +5,8 @@ use crate::dead::Death;
 use crate::scenario::{Directory, EdgeId, Op, Scenario, Transaction};
 use crate::state::{Edge, State, Step, bit, has};
 
-/// Runs a step. Returns whether it was done or refused, or `None` if another transaction has locked the edge, so that
-/// the step must wait.
+/// Runs a step. Returns whether it was done or refused, or `None` if another transaction has locked the edge,
+/// so that the step must wait.
 pub fn run(state: &mut State, protocol: &Protocol, transaction: Transaction, step: Step) -> Option<bool> {
     let steps = state.steps[transaction];
     if steps.known(step) {

@@ -39,7 +39,8 @@ pub struct State {
     pub lost: Option<Box<Lost>>,
     /// Transactions that the shards have forgotten. None of their steps runs any more.
     pub forgotten: Set,
-    /// Whether a lost attempt to take over may still read its rows. Only with [`LateView`](crate::Weakness::LateView).
+    /// Whether a lost attempt to take over may still read its rows. Only with
+    /// [`LateView`](crate::Weakness::LateView).
     pub dormant: bool,
     pub crashes: u8,
     /// The directories that shards have removed by themselves, as indices in [`Scenario::removals`].
@@ -295,8 +296,8 @@ impl State {
         }
     }
 
-    /// Runs `act` for the replaced driver too, as long as it learns what the log applies: until the log records another
-    /// driver.
+    /// Runs `act` for the replaced driver too, as long as it learns what the log applies: until the log
+    /// records another driver.
     pub fn tell_lost(&mut self, act: impl FnOnce(&mut State)) {
         let number = self.number;
         if self.lost.as_ref().is_some_and(|lost| lost.driver.stage == Stage::Made { number }) {
@@ -339,8 +340,8 @@ impl State {
         }
     }
 
-    /// The directory that a reader sees at an edge (XD-12). While a move has made two names for its target, only the
-    /// new one is visible. A name that is being exchanged already shows what it will lead to.
+    /// The directory that a reader sees at an edge (XD-12). While a move has made two names for its target,
+    /// only the new one is visible. A name that is being exchanged already shows what it will lead to.
     pub fn seen(&self, scenario: &Scenario, edge: usize) -> Option<Directory> {
         let Edge { target, locked_by } = self.edges[edge];
         let made = |by: &usize| has(self.steps[*by].done, Step::LinkEdge as usize);

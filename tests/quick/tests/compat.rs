@@ -1,8 +1,10 @@
-//! The two promises: what a released version stored opens whole, and what was written against it keeps working.
+//! The two promises: what a released version stored opens whole, and what was written against it keeps
+//! working.
 //!
-//! `tests/compat/RELEASE/` has what a release stored (`stored.tar.zst`) and what was in it (`*.json`). A fact of
-//! such a file that does not hold any more is a broken promise, not a file to be updated. [`record`] writes the
-//! files of the next release. The system tests check what needs other programs: options, buckets and S3 objects.
+//! `tests/compat/RELEASE/` has what a release stored (`stored.tar.zst`) and what was in it (`*.json`). A fact
+//! of such a file that does not hold any more is a broken promise, not a file to be updated. [`record`]
+//! writes the files of the next release. The system tests check what needs other programs: options, buckets
+//! and S3 objects.
 
 mod since_0_4_0;
 mod since_0_5_0;

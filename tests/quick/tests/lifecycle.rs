@@ -138,7 +138,8 @@ fn a_newer_format() {
     for part in ["shuckle", "shard", "crossdir"] {
         let file = data.join(part).join("FORMAT");
         let format = fs::read_to_string(&file).unwrap();
-        // Earlier versions refuse it as this one refuses the next: they would ignore a part of what is in the rows.
+        // Earlier versions refuse it as this one refuses the next: they would ignore a part of what is in the
+        // rows.
         assert!(format.starts_with("eggsfs 7\n"), "{part}: {format}");
         fs::write(&file, format.replacen("eggsfs 7", "eggsfs 8", 1)).unwrap();
         let before = without_locks(&data);
@@ -338,7 +339,8 @@ fn the_log_in_the_background_has_each_audit_line_once() {
     );
 }
 
-/// A cluster has its directory open without a pid file while it starts, while it stops, and for a moment after a kill.
+/// A cluster has its directory open without a pid file while it starts, while it stops, and for a moment
+/// after a kill.
 #[test]
 fn down_waits_for_a_process_without_a_pid_file() {
     let folder = scratch();

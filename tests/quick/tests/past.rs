@@ -264,7 +264,8 @@ fn an_undelete_without_a_time_names_the_directory_that_lacks_names_of_the_remova
     up.stop();
 }
 
-/// Programs that delete a tree name by name do not record when they began. What they deleted first may be purged.
+/// Programs that delete a tree name by name do not record when they began. What they deleted first may be
+/// purged.
 #[test]
 fn an_undelete_misses_the_first_name_of_a_removal_that_was_not_recorded() {
     let folder = scratch();
@@ -396,7 +397,8 @@ fn a_dry_run_says_what_would_come_back() {
     up.stop();
 }
 
-/// `EGGS_TEST_FILES=20000` has the size for which `undelete -r` should take less than two seconds (`--release`, two idle cores).
+/// `EGGS_TEST_FILES=20000` has the size for which `undelete -r` should take less than two seconds
+/// (`--release`, two idle cores).
 #[test]
 fn a_tree_that_was_removed_comes_back_as_it_was() {
     const FILES_IN_ONE: u64 = 40;

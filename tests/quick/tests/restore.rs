@@ -32,7 +32,8 @@ fn everything_comes_back_after_the_loss_of_all_metadata_and_two_disks() {
     ctl.restore(&disks, &data, "--yes").refused(&["looks complete"]);
     a_damaged_log_and_another_secret_are_noticed(&ctl, &disks, &data, &at("other.secret"));
 
-    // One of the lost disks had a backup, and the other leaves an empty mount point. The coordinator's store is left over.
+    // One of the lost disks had a backup, and the other leaves an empty mount point. The coordinator's store
+    // is left over.
     let (places, others): (Vec<&PathBuf>, Vec<&PathBuf>) = disks.iter().partition(|disk| has_backup(disk));
     fs::create_dir(at("old")).unwrap();
     for store in ["shuckle", "shard"] {

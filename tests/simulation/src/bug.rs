@@ -132,7 +132,8 @@ bugs! {
     SwapUnproven = "swap-unproven", caught by Blocks, seed 1;
     /// What copies took the place of is not listed to be erased.
     SwapForgetsBlocks = "swap-forgets-blocks", caught by Blocks, seed 1;
-    /// Which blocks of a file in writing were moved is not remembered: its writer has no proofs of the copies.
+    /// Which blocks of a file in writing were moved is not remembered: its writer has no proofs of the
+    /// copies.
     ForgetMoved = "forget-moved", caught by Answers, seed 1;
     /// A janitor calls a disk empty when it has no file of its own share.
     ShareIsDisk = "share-is-disk", caught by Repair, seed 1;
@@ -222,7 +223,8 @@ bugs! {
     UndeleteShares = "undelete-shares", caught by Edges, seed 1;
     /// A move that finds a loop does not see that its new parent is gone.
     OneLook = "one-look", caught by Edges, seed 1;
-    /// After silence, or a refusal that no log has, clients ask the coordinator for what they have asked a shard for.
+    /// After silence, or a refusal that no log has, clients ask the coordinator for what they have asked a
+    /// shard for.
     AskBoth = "ask-both", caught by Edges, seed 1;
     /// Clients send commands, and shards log them, before all hosts can apply them.
     EarlyCommands = "early-commands", caught by Answers, seed 1;
@@ -350,7 +352,8 @@ bugs! {
     NamelessLenderLeftOut = "nameless-lender-left-out", caught by Offsite, seed 1 of Offsite;
     /// A restripe does not wait for the round of the bucket.
     RestripeWithinRound = "restripe-within-round", caught by Offsite, seed 2 of Offsite;
-    /// A janitor whose copies have failed takes a file whose attributes have changed since the last backup for a new one.
+    /// A janitor whose copies have failed takes a file whose attributes have changed since the last backup
+    /// for a new one.
     ChangedFileIsNew = "changed-file-is-new", caught by Offsite, seed 1 of Offsite;
     /// A shard does not record when a file was restriped.
     RestripeWithoutTime = "restripe-without-time", caught by Offsite, seed 1 of Offsite;
@@ -392,8 +395,8 @@ impl Bug {
         })
     }
 
-    /// Whether it is about what a shard does alone beside the coordinator. To find these, the coordinator is slow, and clients
-    /// set traps.
+    /// Whether it is about what a shard does alone beside the coordinator. To find these, the coordinator is
+    /// slow, and clients set traps.
     pub(crate) fn is_of_directories(self) -> bool {
         (Bug::RemoveLockedName..=Bug::EarlyCommands).contains(&self)
     }
@@ -504,8 +507,8 @@ impl Machine for BuggyShard {
     }
 }
 
-/// The command as the program of a release reads it. That must never get the state of a group with a higher level than its own, for it
-/// would do other things with it than the others.
+/// The command as the program of a release reads it. That must never get the state of a group with a higher
+/// level than its own, for it would do other things with it than the others.
 fn as_old_program<T: Table + ?Sized>(
     tx: &Tx<'_, T>,
     command: &[u8],
@@ -517,8 +520,9 @@ fn as_old_program<T: Table + ?Sized>(
     Ok(as_known_at(level, command))
 }
 
-/// Placeholders came with 0.3.0. To 0.1.0, `SetLevel` and what came with level 2 are operations without a meaning. The holders of
-/// files and the collection of attributes came with 0.4.0. Fitted spans came with 0.5.0. Level 6 adds nothing to shards.
+/// Placeholders came with 0.3.0. To 0.1.0, `SetLevel` and what came with level 2 are operations without a
+/// meaning. The holders of files and the collection of attributes came with 0.4.0. Fitted spans came with
+/// 0.5.0. Level 6 adds nothing to shards.
 fn as_known_at(level: u32, command: &[u8]) -> Vec<u8> {
     let mut command = pb::ShardCommand::decode(command).unwrap_or_default();
     for op in command.ops.iter_mut().filter_map(|op| op.op.as_mut()) {

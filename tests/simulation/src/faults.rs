@@ -1,6 +1,6 @@
-//! What goes wrong: crashes of processes, machines and all at once, partitions of every shape, bad weather, slow
-//! and full disks, writes that fail, bits that flip, clocks that jump, processes that stand still; and what
-//! people do meanwhile: members changed, hosts drained, machines added.
+//! What goes wrong: crashes of processes, machines and all at once, partitions of every shape, bad weather,
+//! slow and full disks, writes that fail, bits that flip, clocks that jump, processes that stand still; and
+//! what people do meanwhile: members changed, hosts drained, machines added.
 
 mod blocks;
 mod crashes;
@@ -44,8 +44,8 @@ pub(crate) enum Fault {
     Join,
     /// One more store of shards gets the new program, or one gets the old one back.
     Upgrade,
-    /// Of a group's three voters the first, who leads, stands still, the log of the second is damaged, and the
-    /// third, who missed something, is back.
+    /// Of a group's three voters the first, who leads, stands still, the log of the second is damaged, and
+    /// the third, who missed something, is back.
     BadLuck(GroupId, [NodeId; 3]),
     /// A host is drained no more.
     Undrain(usize),
@@ -113,8 +113,8 @@ impl World {
         Ok(())
     }
 
-    /// How many times rarer faults are than usual. A backup needs a leader in every group at once, and a shared hold one that
-    /// stays, so most of their runs have fewer.
+    /// How many times rarer faults are than usual. A backup needs a leader in every group at once, and a
+    /// shared hold one that stays, so most of their runs have fewer.
     fn calm(&self) -> u64 {
         const CALM: [u64; 5] = [4, 4, 2, 4, 1];
         let needs_calm =

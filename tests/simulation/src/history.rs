@@ -274,8 +274,8 @@ impl History {
         self.composed.get(&id).cloned().or_else(|| Some(contents(seed, id, self.get(id)?.size)))
     }
 
-    /// Goes back to a backup that was made during `round`. What was answered before stays, what began after the cut has not happened,
-    /// and the outcome of the rest is unknown again.
+    /// Goes back to a backup that was made during `round`. What was answered before stays, what began after
+    /// the cut has not happened, and the outcome of the rest is unknown again.
     pub fn cut(&mut self, round: Range<u64>, cut: Time) {
         let is_open = |operation: &&mut Operation| operation.returned.is_none_or(|at| at >= round.start);
         for operation in self.operations.iter_mut().filter(is_open) {

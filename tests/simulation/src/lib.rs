@@ -75,8 +75,8 @@ pub enum WorkloadKind {
 }
 
 impl WorkloadKind {
-    /// Whether many faults of this run replace a leader without its knowledge, and janitors keep asking one replica.
-    /// Among the usual faults, a whole round of a backup almost never meets such a leader.
+    /// Whether many faults of this run replace a leader without its knowledge, and janitors keep asking one
+    /// replica. Among the usual faults, a whole round of a backup almost never meets such a leader.
     pub(crate) fn seeks_stale_leaders(self, seed: u64) -> bool {
         self == WorkloadKind::Backups && seed.is_multiple_of(7)
     }

@@ -5,7 +5,8 @@ use eggs_consensus_core::{LogStore, StorageError, log_loss};
 
 use crate::bug::Bug;
 
-/// `recycles`: from now on, purged files are kept for reuse. Returns whether there were gaps between the files.
+/// `recycles`: from now on, purged files are kept for reuse. Returns whether there were gaps between the
+/// files.
 ///
 /// # Errors
 /// Damage if the log has lost a file.

@@ -1,8 +1,8 @@
 //! What consensus must never do, seen from outside while it runs: two leaders of one term, two entries in one
 //! place, a membership that nobody agreed on.
 //!
-//! Leaders are known by what they send, entries by what is in the logs: nothing is asked of the code under test
-//! but its bytes.
+//! Leaders are known by what they send, entries by what is in the logs: nothing is asked of the code under
+//! test but its bytes.
 
 use std::collections::BTreeMap;
 

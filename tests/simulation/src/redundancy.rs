@@ -1,8 +1,8 @@
 //! How many blocks every span can still lose: faults destroy no more than the code bears.
 //!
-//! Seen from outside: the rows of every shard's leader, when they are all that is committed, and what is on the disks. Of
-//! a span whose blocks are being replaced the old block and its copy both count, whichever is worse: which of them is the
-//! span's is decided while nobody looks.
+//! Seen from outside: the rows of every shard's leader, when they are all that is committed, and what is on
+//! the disks. Of a span whose blocks are being replaced the old block and its copy both count, whichever is
+//! worse: which of them is the span's is decided while nobody looks.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +26,8 @@ pub(crate) struct Redundancy {
 
 #[derive(Debug)]
 struct SpanNow {
-    /// Blocks it can lose; below zero: a copy that is bad counts for a block that is well, which must stay so.
+    /// Blocks it can lose; below zero: a copy that is bad counts for a block that is well, which must stay
+    /// so.
     left: isize,
     /// By index.
     bad: Vec<bool>,
@@ -199,7 +200,8 @@ mod tests {
         assert!(redundancy.take_disk(1), "it is the same block");
         assert!(!redundancy.take_disk(3));
         assert!(redundancy.take_disk(77), "nothing is on it");
-        // A block that is well, and whose copy is lost: it may be the last that is left of what the parity bears.
+        // A block that is well, and whose copy is lost: it may be the last that is left of what the parity
+        // bears.
         let mut redundancy = Redundancy::default();
         redundancy.add_span(&span(1), |block| block.block_service != 2);
         redundancy.add_block(0, 0, &block(9), false);

@@ -1,8 +1,8 @@
 //! The versions that a store of shards can run.
 //!
-//! The simulation has only today's cores, so a release is today's code with the differences that are named here and in
-//! `bug::as_old_program`. Registries, coordinators, block services and clients always run today's version. The tests in
-//! `tests/system/tests/upgrade` run the real programs of each release.
+//! The simulation has only today's cores, so a release is today's code with the differences that are named
+//! here and in `bug::as_old_program`. Registries, coordinators, block services and clients always run today's
+//! version. The tests in `tests/system/tests/upgrade` run the real programs of each release.
 
 use eggs_proto::limits::{LEVEL, LEVEL_DRIVES, LEVEL_NEEDS, LEVEL_PAST, LEVEL_PLACEHOLDERS, LEVEL_TARGETS};
 

@@ -419,8 +419,8 @@ impl<M: Machine + Clone + 'static> Store<M> {
         Ok(self.clock.now(wall))
     }
 
-    /// Both halves of a turn: what was told before its write, and what came of the rest. What it says to others is sent,
-    /// answers come with who waits for them.
+    /// Both halves of a turn: what was told before its write, and what came of the rest. What it says to
+    /// others is sent, answers come with who waits for them.
     pub fn turn(&mut self, kernel: &mut Kernel, me: &Me) -> Result<Halves<M::Effect>, String> {
         (self.turn_due, self.ticked) = (false, false);
         self.rest(me.now(kernel))?;

@@ -21,7 +21,8 @@ const SEEDS: [u64; 2] = [3, 4];
 const BUG_SEEDS_MAX: u64 = 50;
 /// The search for a bug ends after this many runs in which only other checks have fired.
 const MISMATCHES_MAX: usize = 4;
-/// The full suite plants every twelfth bug, since all of them take ten minutes. `cargo xtask soak` plants all.
+/// The full suite plants every twelfth bug, since all of them take ten minutes. `cargo xtask soak` plants
+/// all.
 const BUG_STRIDE: usize = 12;
 
 /// Calls `each` for all items, on every core.

@@ -1,4 +1,5 @@
-//! Tests that need only `eggsctl up`. Each module covers a feature in more depth than the quick tests have time for.
+//! Tests that need only `eggsctl up`. Each module covers a feature in more depth than the quick tests have
+//! time for.
 
 mod access;
 mod compat;

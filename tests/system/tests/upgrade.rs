@@ -1,7 +1,8 @@
 //! Three hosts of a release are upgraded one by one, under a load of clients of both versions.
 //!
-//! Every test that needs the programs of a release (`cargo xtask old RELEASE`) is in this module, and no other test is. They also need
-//! root, network namespaces and a loop device. Each test has its release in its path, as in `0_2_0`.
+//! Every test that needs the programs of a release (`cargo xtask old RELEASE`) is in this module, and no
+//! other test is. They also need root, network namespaces and a loop device. Each test has its release in its
+//! path, as in `0_2_0`.
 
 mod closed;
 mod from_0_1_0;
@@ -47,7 +48,8 @@ struct Upgrade {
     old_clients: OldClients,
 }
 
-/// Runs a test in the clients' part of a new network, with the folder of a release's programs and one for the hosts.
+/// Runs a test in the clients' part of a new network, with the folder of a release's programs and one for the
+/// hosts.
 fn with_release(release: &str, test: impl FnOnce(&Arc<Network>, &Path, &Path) + Send) {
     let old = old_programs(release);
     seed();
@@ -127,7 +129,8 @@ fn until_placeholders_work(hosts: &Hosts, runtime: &Runtime) {
 }
 
 impl Upgrade {
-    /// Starts today's clients, with the login of a closed cluster, and clients that run the `eggsctl` in `old`.
+    /// Starts today's clients, with the login of a closed cluster, and clients that run the `eggsctl` in
+    /// `old`.
     fn begin(hosts: Hosts, old: &Path, login: Option<Login>) -> Upgrade {
         let runtime = runtime();
         let options =
@@ -177,8 +180,8 @@ impl Upgrade {
         });
     }
 
-    /// Waits until all replicas sleep. A replica does so only if its state has the hash of its leader's, and its process ends if the
-    /// state differs once more after it was rebuilt.
+    /// Waits until all replicas sleep. A replica does so only if its state has the hash of its leader's, and
+    /// its process ends if the state differs once more after it was rebuilt.
     fn compare_replicas(&self) {
         let paused = (self.load.pause(&self.runtime), self.old_clients.pause());
         let since = Instant::now();

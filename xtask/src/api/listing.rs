@@ -1,8 +1,8 @@
 //! Turns rustdoc's JSON into sorted lines, each of which is one fact that a caller can rely on.
 //!
-//! The listing has all that the offered crates export, and the types of our other crates that appear in it. Items are named by their
-//! public paths, so moving one to another file changes nothing. Facts that cargo-semver-checks also verifies are marked, so that
-//! `client/api.txt` can omit them.
+//! The listing has all that the offered crates export, and the types of our other crates that appear in it.
+//! Items are named by their public paths, so moving one to another file changes nothing. Facts that
+//! cargo-semver-checks also verifies are marked, so that `client/api.txt` can omit them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,8 +11,8 @@ use serde_json::Value;
 
 use super::signature::{Signatures, list, tagged, text};
 
-/// What is left out. The first two are for our own programs, and the last two for the dashboard. The messages in the third may get more
-/// fields and variants, and `proto/tests/promised.rs` checks the rest.
+/// What is left out. The first two are for our own programs, and the last two for the dashboard. The messages
+/// in the third may get more fields and variants, and `proto/tests/promised.rs` checks the rest.
 pub const LEFT_OUT: [&str; 5] = [
     "eggs_client::internal::",
     "eggs_client::upkeep::",
@@ -23,7 +23,8 @@ pub const LEFT_OUT: [&str; 5] = [
 /// Traits that the compiler implements, and that programs do not ask for.
 const UNINTERESTING: [&str; 6] =
     ["Freeze", "RefUnwindSafe", "StructuralPartialEq", "TrivialClone", "UnsafeUnpin", "UnwindSafe"];
-/// The traits whose loss cargo-semver-checks reports. It does not know others of the standard library, not even `Default`.
+/// The traits whose loss cargo-semver-checks reports. It does not know others of the standard library, not
+/// even `Default`.
 const COMPARED_BY_SEMVER_CHECKS: [&str; 11] =
     ["Clone", "Copy", "Debug", "Eq", "Hash", "Ord", "PartialEq", "PartialOrd", "Send", "Sync", "Unpin"];
 
@@ -153,8 +154,8 @@ impl<'a> Listing<'a> {
         Ok(found)
     }
 
-    /// Adds a line with a fact that cargo-semver-checks verifies if it can see the item. It sees only items that an offered crate
-    /// defines itself, and that have a public path there.
+    /// Adds a line with a fact that cargo-semver-checks verifies if it can see the item. It sees only items
+    /// that an offered crate defines itself, and that have a public path there.
     fn add_shape(&mut self, path: &str, item: Item<'a>, line: String) {
         let krate = Item::root(item.krate).name();
         let is_defined_there = path.split("::").next() == Some(krate);
@@ -176,7 +177,8 @@ impl<'a> Listing<'a> {
         let mut signatures = Signatures::new(item.krate);
         let signature = signatures.item(kind, inner);
         let line = format!("{path}: {signature}");
-        // A bare kind, such as `struct`, only says that the item exists. A hidden item keeps its line as the record that it is promised.
+        // A bare kind, such as `struct`, only says that the item exists. A hidden item keeps its line as the
+        // record that it is promised.
         if signature == kind && !is_hidden {
             self.add_shape(path, item, line);
         } else {
@@ -201,7 +203,8 @@ impl<'a> Listing<'a> {
         }
     }
 
-    /// Lists fields or variants. If callers can name all of them in a literal or a pattern, one line has all their names.
+    /// Lists fields or variants. If callers can name all of them in a literal or a pattern, one line has all
+    /// their names.
     fn members(&mut self, path: &str, separator: &str, item: Item<'a>, ids: &'a Value, has_private: bool) {
         for member in item.children(ids) {
             self.describe(&format!("{path}{separator}{}", member.name()), member);

@@ -1,7 +1,8 @@
 //! Produces rustdoc's JSON for libraries of this checkout.
 //!
-//! `cargo doc` would first check all dependencies again, which takes minutes. This module runs rustdoc directly against the libraries
-//! of the development build, so it compiles nothing if that build is up to date.
+//! `cargo doc` would first check all dependencies again, which takes minutes. This module runs rustdoc
+//! directly against the libraries of the development build, so it compiles nothing if that build is up to
+//! date.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -143,7 +144,8 @@ impl Build {
     fn of(packages: &[&str]) -> Result<Build> {
         let mut build = cargo(&["build", "--quiet", "--locked", "--lib"]);
         build.arg("--message-format=json-render-diagnostics").stderr(Stdio::inherit());
-        // Selecting `FIRST` gives dependencies the features that they have in the whole workspace, so its build is reused.
+        // Selecting `FIRST` gives dependencies the features that they have in the whole workspace, so its
+        // build is reused.
         build.args(FIRST.iter().chain(packages).flat_map(|package| ["--package", package]));
         let mut artifacts: BTreeMap<String, Vec<Artifact>> = BTreeMap::new();
         for line in output(&mut build)?.lines() {
@@ -162,13 +164,15 @@ impl Build {
         Ok(Build { metadata, artifacts })
     }
 
-    /// Returns the copy of a dependency that `user` was compiled against, or `None` if this build does not contain the dependency.
+    /// Returns the copy of a dependency that `user` was compiled against, or `None` if this build does not
+    /// contain the dependency.
     fn dependency(&self, id: &str, user: &Artifact) -> Result<Option<&Artifact>> {
         let copies = self.artifacts.get(id).map_or(&[][..], Vec::as_slice);
         if copies.len() < 2 {
             return Ok(copies.first());
         }
-        // Build scripts have their own copy, and cargo does not say which one it is. rustc lists the right one as `NAME-HASH`.
+        // Build scripts have their own copy, and cargo does not say which one it is. rustc lists the right
+        // one as `NAME-HASH`.
         let mut rustc = Command::new("rustc");
         let linked = output(rustc.env("RUSTC_BOOTSTRAP", "1").arg("-Zls=root").arg(user.library()?))?;
         for copy in copies {

@@ -1,6 +1,7 @@
 //! Writes the signatures in rustdoc's JSON much as Rust does.
 //!
-//! It leaves out what can change without a caller noticing: the names of arguments, and the modules in which types are defined.
+//! It leaves out what can change without a caller noticing: the names of arguments, and the modules in which
+//! types are defined.
 
 use serde_json::Value;
 

@@ -17,7 +17,8 @@ use crate::old::Release;
 use crate::programs::{FIRST, binary};
 use crate::steps::{cargo_without_lints, git, root, run};
 
-/// Documents the libraries of `packages` unless they are cached, and returns the folder with their JSON files.
+/// Documents the libraries of `packages` unless they are cached, and returns the folder with their JSON
+/// files.
 pub fn document(release: &Release, packages: &[&str]) -> Result<PathBuf> {
     let cache = binary("semver", &release.commit)?;
     let is_cached = || packages.iter().all(|package| rustdoc::file(&cache, package).exists());
@@ -33,7 +34,8 @@ pub fn document(release: &Release, packages: &[&str]) -> Result<PathBuf> {
     let target = binary("semver", "target")?;
     unpack(release, &source)?;
     let mut doc = cargo_without_lints(&["doc", "--quiet", "--locked", "--no-deps", "--lib"]);
-    // Selecting `FIRST` gives dependencies nearly the same features in every release, so few are checked twice.
+    // Selecting `FIRST` gives dependencies nearly the same features in every release, so few are checked
+    // twice.
     doc.args(FIRST.iter().chain(packages).flat_map(|package| ["--package", package]));
     doc.current_dir(&source).env("CARGO_TARGET_DIR", &target);
     doc.env("CARGO_INCREMENTAL", "0").env("CARGO_PROFILE_DEV_DEBUG", "0");
@@ -56,11 +58,13 @@ fn unpack(release: &Release, source: &Path) -> Result<()> {
     git(&["archive", "--output", &archive.to_string_lossy(), &release.commit])
         .with_context(|| format!("cannot get the sources of {}: is this clone shallow?", release.name))?;
     let mut tar = Command::new("tar");
-    // The option `-m` makes all files newer than the previous release's build, so cargo cannot mistake that build for this release's.
+    // The option `-m` makes all files newer than the previous release's build, so cargo cannot mistake that
+    // build for this release's.
     tar.arg("-xmf").arg(archive).current_dir(source);
     run(tar)?;
 
-    // The profiles are at the end of the manifest. They differ between releases, and would make cargo check dependencies again.
+    // The profiles are at the end of the manifest. They differ between releases, and would make cargo check
+    // dependencies again.
     let manifest = source.join("Cargo.toml");
     let text = fs::read_to_string(&manifest)?;
     let (without_profiles, _) = text.split_once("\n[profile.").unwrap_or((&text, ""));

@@ -1,7 +1,8 @@
 //! The API that each release promised to Rust programs.
 //!
-//! cargo-semver-checks has no option to select items, but it respects `#[doc(hidden)]` and `#[non_exhaustive]`. This module sets and
-//! removes those attributes in rustdoc's JSON, so that the tool checks exactly what was promised.
+//! cargo-semver-checks has no option to select items, but it respects `#[doc(hidden)]` and
+//! `#[non_exhaustive]`. This module sets and removes those attributes in rustdoc's JSON, so that the tool
+//! checks exactly what was promised.
 
 use std::collections::BTreeSet;
 
@@ -132,8 +133,8 @@ fn hide_all_but_messages(krate: &mut Value) {
     }
 }
 
-/// Allows new fields in messages, and new variants in oneofs and enums. The protocol grows this way, and `docs/use/libraries.md` tells
-/// programs to use `..Default::default()`, `..` and `_`.
+/// Allows new fields in messages, and new variants in oneofs and enums. The protocol grows this way, and
+/// `docs/use/libraries.md` tells programs to use `..Default::default()`, `..` and `_`.
 fn let_messages_grow(krate: &mut Value) {
     let paths = krate["paths"].as_object().into_iter().flatten();
     let in_pb = paths.filter(|(_, summary)| summary["crate_id"] == 0 && summary["path"][1] == "pb");

@@ -1,4 +1,5 @@
-//! The results of a soak. Each one is appended to a file immediately, so that a soak can be stopped and resumed.
+//! The results of a soak. Each one is appended to a file immediately, so that a soak can be stopped and
+//! resumed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;

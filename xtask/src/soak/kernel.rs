@@ -1,7 +1,7 @@
 //! Runs tests on Debian 12's own kernel, in QEMU, because our package is for that system.
 //!
-//! Nothing is built in the guest. It sees this machine's files, and nextest runs the test programs from the metadata of this build.
-//! `kernel/boot.sh` starts the guest, and `kernel/init.sh` is its first process.
+//! Nothing is built in the guest. It sees this machine's files, and nextest runs the test programs from the
+//! metadata of this build. `kernel/boot.sh` starts the guest, and `kernel/init.sh` is its first process.
 
 use std::fs;
 use std::path::PathBuf;
@@ -18,13 +18,15 @@ use crate::test::{LongTests, Suite, needs};
 /// The guest has one processor, and tests spend much of their time waiting.
 const TEST_THREADS: &str = "--test-threads=2";
 
-/// Returns the filter for the drive tests and the mount's regular tests, without those that need a newer kernel.
+/// Returns the filter for the drive tests and the mount's regular tests, without those that need a newer
+/// kernel.
 pub fn filter(suite: &Suite, long: &LongTests) -> String {
     let mounts = format!("test(/^root::mount::/) - {} - test(/{}/)", long.filter(), needs::OF_NEW_KERNEL);
     format!("package(eggs-system-tests) & (test(/(^|::)file_systems::/) | ({mounts})) - {}", suite.ignored())
 }
 
-/// Runs the tests of `filter` in the guest. It is an error if there is none, or if one of them fails or has no result.
+/// Runs the tests of `filter` in the guest. It is an error if there is none, or if one of them fails or has
+/// no result.
 pub fn run(suite: &Suite, filter: &str, mut record: impl FnMut(&TestResult) -> Result<()>) -> Result<()> {
     let kernel = unpacked_kernel()?;
     let tests = suite.list(&suite.runnable(filter))?;

@@ -11,7 +11,8 @@ use crate::old::{self, Release};
 use crate::test::listing::TestId;
 use crate::test::{LongTests, Suite, UPGRADES};
 
-/// Simulation seeds that the regular tests do not run. A bug in loans can lose data, so that workload gets many seeds.
+/// Simulation seeds that the regular tests do not run. A bug in loans can lose data, so that workload gets
+/// many seeds.
 const SEEDS: [(&str, &str); 14] = [
     ("names", "9..25"),
     ("loans", "9..35"),
@@ -32,7 +33,8 @@ const SEEDS: [(&str, &str); 14] = [
 /// An environment variable and its value.
 pub type Variable = (&'static str, &'static str);
 
-/// Tests of which CI runs a smaller version. Each entry has a regular expression for their names, and the variables for their full size.
+/// Tests of which CI runs a smaller version. Each entry has a regular expression for their names, and the
+/// variables for their full size.
 const SIZES: &[(&str, &[Variable])] = &[
     ("^planted_bugs_are_caught", &[("EGGS_TEST_STRIDE", "1")]),
     ("^without_faults_every_client", &[("EGGS_TEST_ROUNDS", "3")]),
@@ -119,11 +121,13 @@ impl Job {
     }
 }
 
-/// Returns the options with which cargo builds only the test programs that the soak needs. Optimising all of them takes twice as long.
+/// Returns the options with which cargo builds only the test programs that the soak needs. Optimising all of
+/// them takes twice as long.
 pub fn targets(long: &LongTests) -> Vec<String> {
     let mut names = BTreeSet::from(PROGRAMS);
     for test in long.tests() {
-        // nextest calls an integration test `PACKAGE::NAME`. It names the unit tests of a library or a program differently.
+        // nextest calls an integration test `PACKAGE::NAME`. It names the unit tests of a library or a
+        // program differently.
         match test.program.split_once("::") {
             Some((_, name)) if !name.contains('/') => names.insert(name),
             _ => return vec!["--tests".to_owned()],
@@ -132,7 +136,8 @@ pub fn targets(long: &LongTests) -> Vec<String> {
     names.into_iter().map(|name| format!("--test={name}")).collect()
 }
 
-/// Returns all jobs, in the order in which they run. `on_kernel` is the filter for the tests that run on Debian's kernel.
+/// Returns all jobs, in the order in which they run. `on_kernel` is the filter for the tests that run on
+/// Debian's kernel.
 pub fn jobs(suite: &Suite, long: &LongTests, on_kernel: &str) -> Result<Vec<Job>> {
     let tests = |stage, filter: &str, variables| {
         let tests = suite.list(filter)?.into_iter().map(|test| test.id).collect::<Vec<_>>();

@@ -1,7 +1,8 @@
 //! Checks that CI leaves out no kind of test.
 //!
-//! Every module needs a regular test, which is one that runs in every CI run. Every generated test must be regular, too. Tests that
-//! need the programs of a release are exempt, because building those takes minutes. The simulation runs upgrades in every CI run.
+//! Every module needs a regular test, which is one that runs in every CI run. Every generated test must be
+//! regular, too. Tests that need the programs of a release are exempt, because building those takes minutes.
+//! The simulation runs upgrades in every CI run.
 
 use std::collections::BTreeSet;
 
@@ -11,8 +12,9 @@ use super::Suite;
 use super::listing::TestId;
 use super::long::{LIST, LongTests};
 
-/// A test counts as generated if its program or name contains one of these. Such tests draw random operations, search all orders of
-/// events, or run a table of features against each other. To make one faster, give it fewer cases, and a full size in the soak.
+/// A test counts as generated if its program or name contains one of these. Such tests draw random
+/// operations, search all orders of events, or run a table of features against each other. To make one
+/// faster, give it fewer cases, and a full size in the soak.
 const GENERATED: &[&str] = &[
     "eggs-simulation",
     "eggs-crossdir-model",

@@ -1,7 +1,7 @@
 //! What some tests need beyond Rust and a shell, and whether this machine has it.
 //!
-//! No test skips itself: it fails when something is missing. So a test that this table forgets fails, and never
-//! passes without having run.
+//! No test skips itself: it fails when something is missing. So a test that this table forgets fails, and
+//! never passes without having run.
 
 use std::fmt;
 use std::process::{Command, Stdio};

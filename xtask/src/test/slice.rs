@@ -9,7 +9,8 @@ use super::listing;
 use super::long::LongTests;
 use crate::steps::git;
 
-/// The number of slices. The last one is the upgrade from the last release, and the others share the long tests.
+/// The number of slices. The last one is the upgrade from the last release, and the others share the long
+/// tests.
 pub const SLICES: usize = 15;
 
 /// A slice's number, from 1 to [`SLICES`].

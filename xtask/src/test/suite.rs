@@ -1,6 +1,7 @@
 //! One build of the programs and tests, and runs of nextest on it.
 //!
-//! In a package of the quick tier, `#[ignore]` leaves a test to the full suite. In other packages, it leaves the test to the soak.
+//! In a package of the quick tier, `#[ignore]` leaves a test to the full suite. In other packages, it leaves
+//! the test to the soak.
 
 use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
@@ -19,7 +20,8 @@ use crate::steps::{cargo, cargo_has, cargo_without_lints, output, run};
 pub const NO_NEXTEST: &str = "cargo-nextest is not installed: cargo install --locked cargo-nextest";
 /// As `DISK_BYTES` of the harness, for block services that run inside a test's process.
 const DISK_BYTES: (&str, &str) = ("EGGS_TEST_DISK_BYTES", "8589934592");
-/// The test programs that are too slow without optimisation, each with its package. They are built again in the profile `search`.
+/// The test programs that are too slow without optimisation, each with its package. They are built again in
+/// the profile `search`.
 const SEARCHES: [(&str, &str); 2] = [("eggs-simulation", "seeds"), ("eggs-crossdir-core", "transactions")];
 
 // Which build is tested. Clap would show a doc comment as the help of each command that has this option.
@@ -125,7 +127,8 @@ impl Suite {
         self.run_with(filter, |nextest| nextest, |_| Ok(()))
     }
 
-    /// Like [`Suite::run`]. `adjust` adds options or variables, and `record` receives each result as soon as its test has ended.
+    /// Like [`Suite::run`]. `adjust` adds options or variables, and `record` receives each result as soon as
+    /// its test has ended.
     pub fn run_with(
         &self,
         filter: &str,
@@ -154,8 +157,8 @@ impl Suite {
         outcome
     }
 
-    /// Returns a command that runs the tests of `filter` without cargo, as another machine with the same files can. The description of
-    /// the build goes into `folder`.
+    /// Returns a command that runs the tests of `filter` without cargo, as another machine with the same
+    /// files can. The description of the build goes into `folder`.
     pub fn nextest_without_cargo(&self, folder: &Path, filter: &str) -> Result<Command> {
         let mut binaries = self.nextest("list");
         binaries.args(["--list-type=binaries-only", "--message-format=json"]);

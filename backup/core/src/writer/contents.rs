@@ -1,4 +1,4 @@
-//! Which contents a bucket may still lack (BK-6).
+//! Tracks which file contents a backup bucket may still lack (BK-6).
 
 use std::time::Duration;
 
@@ -8,23 +8,27 @@ use eggs_proto::{ShardId, Time};
 use super::Writer;
 use crate::place::Place;
 
-/// A new leader with a slow clock may publish a file this long before an instant that other hosts have passed.
+/// Maximum time by which a file's timestamp may lag behind an instant that other hosts have already passed,
+/// if a new leader with a slow clock publishes the file.
 const LATE_MAX: Duration = CLOCK_AHEAD_MAX.saturating_mul(2);
 
 impl<P: Place> Writer<P> {
-    /// The bucket has the contents of all files up to this instant. It is [`Time::ZERO`] until the first copy is complete, also after a fresh start.
+    /// Returns the instant up to which the bucket has the contents of all files. The result is [`Time::ZERO`]
+    /// until the first copy is complete, including after the writer has started from scratch.
     pub fn complete_at(&self) -> Time {
         Time(self.draft.complete_at)
     }
 
-    /// Whether the bucket has the contents of all entries that were read, as of `not_before` or later.
+    /// Returns whether the bucket has the file contents for all log entries read so far, and is complete as
+    /// of `not_before` or later.
     pub fn has_contents(&self, not_before: Time) -> bool {
         let complete_at = self.complete_at();
         !complete_at.is_unset() && complete_at >= not_before.max(self.latest_clock())
     }
 
-    /// Where to look for spans without copies, if all had one as of `complete_at`: in the files that have changed since the returned
-    /// instant, on the returned shards.
+    /// Returns where to search for spans without a copy in the bucket, assuming that every span had a copy as
+    /// of `complete_at`. The search must cover the files on the returned shards that have changed since the
+    /// returned instant.
     pub fn uncopied_since(&self, complete_at: Time) -> (Time, Vec<ShardId>) {
         let since = Time(complete_at.0.saturating_sub(LATE_MAX.as_nanos() as u64));
         let changed = self.groups.iter().filter(|(_, stored)| Time(stored.clock) >= since);

@@ -1,7 +1,9 @@
-//! Takes an instant, reads until no entry before it can be missing, and writes the manifest (BK-1).
+//! Makes a cut: picks an instant, reads until no entry before it can be missing, and writes the manifest
+//! (BK-1).
 //!
-//! A cause is committed before its effect is proposed. So if a whole pass brings no entry before the cut, that pass has found the causes of
-//! all that the passes before it have brought, whatever leaders and clocks did meanwhile.
+//! A cause is committed before its effect is proposed. Therefore, if a whole pass over the groups finds no
+//! new entry before the cut, the causes of all entries from earlier passes have been read, regardless of
+//! leader changes and clock errors.
 
 use std::time::Duration;
 
@@ -16,32 +18,36 @@ use crate::files::Name;
 use crate::place::{Place, write_file};
 use crate::source::Source;
 
-/// A cut is begun again if a log has got a gap meanwhile, and so is the registry if it changes between two pages.
+/// Maximum number of attempts to make a cut or to read the registry. A cut is retried if a gap appears in a
+/// log, and the registry is read again if it changes between two pages.
 const TRIES_MAX: usize = 5;
-/// The passes for one cut. Two are usual; further ones wait for entries that are on their way.
+/// Maximum number of passes over the groups for one cut. Two passes are typical, and further passes wait for
+/// entries that are still in flight.
 const PASSES_MAX: usize = 100;
 const PASSES_WITHOUT_PAUSE: usize = 2;
 const PASS_PAUSE: Duration = Duration::from_millis(50);
 
-/// What a caller wants of one round.
+/// Options for one backup round.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Round {
-    /// The place should have a cut of this instant or a later one, also if nothing has changed.
+    /// The round ensures that the place has a cut at or after this instant, even if nothing has changed.
     pub not_before: Time,
-    /// As in [`pb::BackupManifest`].
+    /// The instant as of which a bucket has the contents of all files, to be recorded in the
+    /// [`pb::BackupManifest`].
     pub complete_at: Time,
-    /// A drill reads the place, so nothing is removed.
+    /// Whether a drill is reading the place. If so, the round removes nothing.
     pub is_held: bool,
 }
 
 impl<P: Place> Writer<P> {
-    /// Makes a backup of all that was acknowledged before the call, and returns its instant. If the place has it all, nothing is written.
+    /// Backs up everything that was acknowledged before the call, and returns the instant of the cut. Writes
+    /// nothing if the place is already up to date.
     ///
     /// # Errors
-    /// If the cluster or the place does not answer, or another janitor has written there.
+    /// Fails if the cluster or the place does not respond, or if another janitor has written to the place.
     pub async fn cut(&mut self, source: &impl Source, round: Round) -> Result<Time, BackupError> {
         let cut = self.read_until_closed(source, round.not_before).await?;
-        // The registry comes last, so that it has every disk and area that the shards name.
+        // Read the registry last, so that it contains every disk and area that the shards reference.
         self.read_registry(source).await?;
         let is_enough = |newest: &pb::BackupManifest| {
             newest.cut >= round.not_before.0 && newest.complete_at >= round.complete_at.0
@@ -53,10 +59,10 @@ impl<P: Place> Writer<P> {
         Ok(cut)
     }
 
-    /// Reads until the groups have no more entries up to an instant, and returns that.
+    /// Picks an instant, reads until no group has further entries up to it, and returns that instant.
     ///
     /// # Errors
-    /// If the cluster or the place does not answer.
+    /// Fails if the cluster or the place does not respond.
     pub async fn read_until_closed(
         &mut self,
         source: &impl Source,
@@ -64,9 +70,10 @@ impl<P: Place> Writer<P> {
     ) -> Result<Time, BackupError> {
         for _ in 0..TRIES_MAX {
             self.follow(source).await?;
-            // No base is later than this, since the logs were read after the bases.
+            // No base snapshot is later than `now`, because the logs were read after the bases.
             let now = source.now();
-            // A restore takes the latest cut, so this one follows the one before also if clocks were set back, unless they were far off.
+            // A restore uses the latest cut, so the new cut must be later than the previous one even if
+            // clocks were set back, unless they were far off.
             let previous = Time(self.draft.cut).min(now.saturating_add(CLOCK_AHEAD_MAX / 2));
             let cut = self.latest_clock().max(now).max(not_before).max(previous.next());
             if self.close(source, cut).await? {
@@ -76,13 +83,14 @@ impl<P: Place> Writer<P> {
         Err(BackupError::Source("the logs are cut faster than they are read".to_owned()))
     }
 
-    /// Returns false if a log has a gap, because its snapshot may be after the cut.
+    /// Reads the groups until no entry before `cut` can be missing. Returns false if a log has a gap, because
+    /// the snapshot that fills the gap may be later than the cut.
     async fn close(&mut self, source: &impl Source, cut: Time) -> Result<bool, BackupError> {
         for passes in 0..PASSES_MAX {
             if passes >= PASSES_WITHOUT_PAUSE {
                 source.pause(PASS_PAUSE).await;
             }
-            // A group whose clock has reached the cut adds nothing before it.
+            // Skip groups whose clock has reached the cut, because they cannot add entries before it.
             let open = self.groups.iter().filter(|(_, stored)| Time(stored.clock) < cut);
             let open = open.map(|(&group, _)| group).collect();
             let pass = self.pass(source, open, cut).await?;
@@ -117,7 +125,8 @@ impl<P: Place> Writer<P> {
         Err(BackupError::Source("the registry changes faster than it is read".to_owned()))
     }
 
-    /// Writes this page and the following ones. `None`: the rows have changed meanwhile.
+    /// Writes `page` and all following pages of the registry as a run. Returns `None` if the registry's rows
+    /// changed in the meantime.
     async fn write_registry(
         &self,
         source: &impl Source,
@@ -139,7 +148,7 @@ impl<P: Place> Writer<P> {
         Ok(None)
     }
 
-    /// Writes the last entries, and then the manifest (BK-3).
+    /// Writes the remaining log entries, and then the manifest (BK-3).
     async fn write_manifest(
         &mut self,
         source: &impl Source,
@@ -157,7 +166,8 @@ impl<P: Place> Writer<P> {
         let mut continued = manifest.clone();
         let mut tail = None;
         if oldest_needed <= manifest.number {
-            // Otherwise a quiet cluster would carry the entries before a new base from run to run for ever.
+            // Do not carry the tail over after a new base snapshot. Otherwise a mostly idle cluster would
+            // copy the entries from before that base from run to run forever.
             let has_new_base = manifest
                 .groups
                 .iter()

@@ -1,4 +1,5 @@
-//! Reads the entries that a place lacks, and snapshots where the log has a gap or has grown too long.
+//! Reads the log entries that a place lacks, and fetches a snapshot of each group whose log has a gap or has
+//! grown too long.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,37 +13,43 @@ use crate::lines::{cursors, has_diverged};
 use crate::place::Place;
 use crate::source::Source;
 
-/// The logs are read again after this many bytes of snapshots, so that the stores go on keeping their entries.
+/// Number of snapshot bytes after which the logs are read again, so that the stores continue to retain the
+/// unread entries.
 const BASE_BYTES_PER_PASS: u64 = 256 << 20;
-/// One round replaces bases of about this size, and of at most this many groups, so that cuts stay frequent.
+/// Approximate total size of the base snapshots that one round replaces. Together with `RENEWED_GROUPS_MAX`,
+/// this limit keeps cuts frequent.
 const RENEWED_BYTES_MAX: u64 = 64 << 20;
 const RENEWED_GROUPS_MAX: usize = 32;
-/// How often, and with which pauses, a round waits for stores that take a snapshot. The next round goes on.
+/// Maximum number of times that a round waits `SNAPSHOT_WAIT` for stores to finish taking a snapshot. After
+/// that, the next round continues the work.
 const SNAPSHOT_WAITS_MAX: usize = 50;
 const SNAPSHOT_WAIT: Duration = Duration::from_millis(200);
 
-/// Why a group should get a new base.
+/// The reason why a group needs a new base snapshot.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Renewal {
-    /// The group's log does not continue that of the place.
+    /// The group's log does not continue from the last entry stored in the place.
     Gap,
-    /// Old runs should go. The entries after `index_min` are in the runs from `log_from` on.
+    /// The stored log is too long or too old, so old runs should be dropped. The entries after `index_min`
+    /// are in the runs numbered `log_from` and higher.
     LongLog { index_min: u64, log_from: u64 },
 }
 
-/// What one pass over groups has found.
+/// Results of one pass over the groups' logs.
 #[derive(Debug, Default)]
 pub(super) struct Pass {
     pub has_gaps: bool,
-    /// It has brought an entry that may be before the cut, or such an entry is on its way.
+    /// Whether the pass read an entry that may be before the cut, or found that such an entry may still be in
+    /// flight.
     pub is_open: bool,
 }
 
 impl<P: Place> Writer<P> {
-    /// Reads all that the groups have committed. Full files go to the place at once, but only a cut makes them count.
+    /// Reads all entries that the groups have committed. Full files are written to the place immediately, but
+    /// become part of a backup only with the next cut.
     ///
     /// # Errors
-    /// If the cluster or the place does not answer.
+    /// Fails if the cluster or the place does not respond.
     pub async fn follow(&mut self, source: &impl Source) -> Result<(), BackupError> {
         self.plan_renewals(source.now());
         let mut waits = 0;
@@ -60,7 +67,7 @@ impl<P: Place> Writer<P> {
         Err(BackupError::Source("snapshots of some groups are still missing".to_owned()))
     }
 
-    /// Reads each of the groups up to its last applied entry, with one request for each leader as a rule.
+    /// Reads each group in `left` up to its last applied entry, usually with one request per leader.
     pub(super) async fn pass(
         &mut self,
         source: &impl Source,
@@ -133,14 +140,16 @@ impl<P: Place> Writer<P> {
         }
         if let Some(end) = part.end {
             pass.is_open |= end.has_pending && Time(end.clock) < cut;
-            // A copy, because the reply's bytes may be megabytes.
+            // Copy the hash, because it is a slice that would keep the whole reply, possibly megabytes, in
+            // memory.
             stored.hash = Bytes::copy_from_slice(&end.hash);
             stored.clock = end.clock;
         }
         Ok(())
     }
 
-    /// Chooses groups that need the oldest runs, if the log is too long or too old.
+    /// Schedules new base snapshots for the groups that depend on the oldest runs, if the log is too long or
+    /// too old.
     fn plan_renewals(&mut self, now: Time) {
         if !self.renewals.is_empty() {
             return;
@@ -161,7 +170,7 @@ impl<P: Place> Writer<P> {
         }
     }
 
-    /// Fetches new bases. Returns whether a store is still taking a snapshot.
+    /// Fetches the scheduled base snapshots. Returns whether a store is still taking a snapshot.
     async fn renew(&mut self, source: &impl Source) -> Result<bool, BackupError> {
         let mut is_waiting = false;
         let mut bytes = 0;
@@ -187,7 +196,8 @@ impl<P: Place> Writer<P> {
         Ok(is_waiting)
     }
 
-    /// `None`: the store has no such snapshot yet, or has replaced it while it was read.
+    /// Copies a snapshot of `group` that covers at least `index_min` to the place. Returns `None` if the
+    /// store has no such snapshot yet, or replaced the snapshot while it was being read.
     async fn fetch_base(
         &self,
         source: &impl Source,
@@ -196,7 +206,7 @@ impl<P: Place> Writer<P> {
     ) -> Result<Option<Base>, BackupError> {
         let mut run = self.begin_run(source);
         let mut position = Bytes::new();
-        // The beginning of a row that is too long for a reply.
+        // The first part of a row that is too long for one reply.
         let mut begun: Option<pb::StoredRow> = None;
         loop {
             let is_first = position.is_empty();
@@ -222,7 +232,7 @@ impl<P: Place> Writer<P> {
     }
 }
 
-/// A snapshot that is in the place.
+/// A group's base snapshot that has been written to the place.
 struct Base {
     run: pb::BackupRun,
     index: u64,
@@ -254,13 +264,15 @@ fn base_bytes(group: &pb::BackupGroup) -> u64 {
     group.base.map_or(0, |base| base.bytes)
 }
 
-/// No group needs a run with a lower number.
+/// Returns the lowest run number that any of `groups` still needs, or `u64::MAX` if they need no run.
 pub(super) fn oldest_needed<'a>(groups: impl IntoIterator<Item = &'a pb::BackupGroup>) -> u64 {
     let logged = groups.into_iter().map(|group| group.log_from).filter(|&number| number != 0);
     logged.min().unwrap_or(u64::MAX)
 }
 
-/// Runs that the next manifest will drop do not count. A bucket follows the logs many times before that, and would fetch bases each time.
+/// Returns whether the log is long enough to warrant new base snapshots. Runs that the next manifest will
+/// drop are not counted, because a bucket's writer reads the logs many times between manifests, and would
+/// otherwise fetch bases each time.
 fn is_long(log: &[pb::BackupRun], groups: &BTreeMap<GroupId, pb::BackupGroup>, sizes: Sizes) -> bool {
     let oldest_needed = oldest_needed(groups.values());
     let needed = || log.iter().filter(|run| run.number >= oldest_needed);
@@ -269,7 +281,8 @@ fn is_long(log: &[pb::BackupRun], groups: &BTreeMap<GroupId, pb::BackupGroup>, s
     bytes > sizes.log_bytes_min.max(2 * bases) || needed().count() > sizes.runs_max
 }
 
-/// Whether the leader's clock had not passed the cut when it proposed the entry. An entry is never applied at an earlier instant.
+/// Returns whether the leader proposed `entry` at or before `cut`, according to its own clock. An entry is
+/// never applied at an earlier instant than its timestamp.
 fn is_stamped_by(entry: &Bytes, cut: Time) -> bool {
     !entry.is_empty() && pb::LogEntry::decode(entry.clone()).is_ok_and(|entry| Time(entry.time) <= cut)
 }

@@ -1,7 +1,7 @@
-//! Removes the manifests that a place no longer keeps, and the files that none of the others names.
+//! Removes expired manifests from a place, and the files that no remaining manifest references.
 //!
-//! Files with a later number than the newest manifest always stay. So a janitor that was relieved long ago removes nothing that another
-//! one needs (BK-3).
+//! Files with a higher number than the newest manifest are always kept. A janitor that was replaced long ago
+//! therefore cannot remove anything that another janitor needs (BK-3).
 
 use std::collections::BTreeSet;
 
@@ -15,10 +15,11 @@ use crate::place::{Listing, Place, delete};
 use crate::source::Source;
 
 impl<P: Place> Writer<P> {
-    /// Checks that the place still has this writer's newest manifest, whole and with no later one.
+    /// Checks that this writer's newest manifest is still the newest in the place, and that none of its files
+    /// is missing.
     ///
     /// # Errors
-    /// If the place does not answer, has lost files, or another janitor has written there.
+    /// Fails if the place does not respond or has lost files, or if another janitor has written to it.
     pub async fn check(&self) -> Result<Listing, BackupError> {
         let listing = Listing::read(&self.place).await?;
         let last = self.draft.number - 1;
@@ -29,7 +30,7 @@ impl<P: Place> Writer<P> {
         if listed < last {
             return Err(BackupError::Damaged(format!("{} is missing", Name::Manifest(last))));
         }
-        // A draft that was begun afresh continues no manifest.
+        // A draft that was started from scratch does not depend on the previous manifest's files.
         let continued = self.manifests.get(&last).filter(|_| self.draft.cut != 0);
         if let Some(name) = continued.and_then(|manifest| listing.lacks(manifest)) {
             return Err(BackupError::Damaged(format!("{name} is missing")));
@@ -37,10 +38,11 @@ impl<P: Place> Writer<P> {
         Ok(listing)
     }
 
-    /// Removes what is not needed, unless a drill holds it.
+    /// Removes the manifests and files that are no longer needed, unless a drill holds the backups
+    /// (`is_held`).
     ///
     /// # Errors
-    /// As [`Writer::check`].
+    /// Fails in the same cases as [`BackupWriter::check`].
     pub async fn tidy(&mut self, source: &impl Source, is_held: bool) -> Result<(), BackupError> {
         let listing = self.check().await?;
         let last = self.draft.number - 1;
@@ -61,12 +63,13 @@ impl<P: Place> Writer<P> {
         Ok(())
     }
 
-    /// The numbers of the manifests that the place keeps now.
+    /// Returns the numbers of the manifests that the place must currently keep.
     pub(super) fn staying(&self, source: &impl Source) -> BTreeSet<u64> {
         let cuts =
             self.manifests.values().map(|manifest| (manifest.number, Time(manifest.cut))).collect::<Vec<_>>();
         let mut staying = self.plan.keep.staying(&cuts, source.now());
-        // Even if it is damaged: the next manifest takes its number from it.
+        // Keep the last manifest even if it is damaged, because the next manifest's number is derived from
+        // it.
         staying.insert(self.draft.number - 1);
         let review = source.review();
         let keeps_all = review.kept_until.is_some() && self.plan.keep != Keep::Newest;

@@ -1,6 +1,8 @@
-//! Applies committed entries to the state, group by group: short runs within the turn, and long ones as jobs (CO-17).
+//! Applies committed entries to the state, group by group: short runs within the turn, and long runs as jobs
+//! (CO-17).
 //!
-//! A group with a job is *behind*: what raft commits meanwhile is only counted, and is read from the log when its turn comes.
+//! A group with a running job is *behind*. For entries that raft commits meanwhile, only the commit index is
+//! recorded, and the entries are read from the log when it is time to apply them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,26 +15,31 @@ use crate::replica::Replica;
 use crate::replicas::{Answer, GroupError, Replicas};
 use crate::storage::{GroupCommit, GroupId, LogStore, SnapshotStore, StateStore, StorageError};
 
-/// Once a commit has this many rows, the entries that follow go into the next one.
+/// Number of changed rows after which a state commit is closed. The remaining entries go into the next
+/// commit.
 pub(crate) const ROWS_PER_CHANGE: usize = 256;
-/// Bytes of entries that a group which is behind reads from its log at once.
+/// Maximum bytes of entries that a group that is behind reads from its log in one step.
 pub(crate) const BACKLOG_BYTES: u64 = 128 << 10;
-/// After a turn has applied this many times the bytes of a short run, all further runs are jobs.
+/// Once a turn has applied this multiple of a short run's maximum size, all further runs in the turn become
+/// jobs.
 const SHORT_RUNS_PER_TURN: u64 = 4;
-/// A store *lags* while the groups that it follows have more committed entries than this to apply (CO-19).
+/// A store *lags* while the groups that it follows have more than this many committed but unapplied entries
+/// (CO-19).
 const LAG_ENTRIES: u64 = 1024;
-/// Bulk writes that wait for followers pass in `OPEN_TICKS` of every `HOLD_TICKS`. An idle host wakes at least once in the former.
+/// Bulk writes that are held back for lagging followers are let through during `OPEN_TICKS` out of every
+/// `HOLD_TICKS`. An idle host wakes at least once within `OPEN_TICKS`.
 const HOLD_TICKS: u64 = 50;
 const OPEN_TICKS: u64 = 3;
 
 /// The jobs of a store.
 pub(crate) struct Jobs<M: Machine, T> {
-    /// The longest run that is applied within a turn. `None`: all are.
+    /// Maximum size of a run that is applied within a turn. If `None`, all runs are applied within the turn.
     short_bytes: Option<u64>,
     crew: Option<Crew<M, T>>,
-    /// The short runs that a crowded turn has collected for the crew. `None`: it applies them itself.
+    /// The short runs that the current turn has collected for the thread pool. `None` if the turn applies
+    /// them itself.
     crowd: Option<Vec<Job<M, T>>>,
-    /// Bytes that this turn has applied, for each thread.
+    /// Bytes that this turn has applied, per thread.
     turn_bytes: u64,
     last_number: u64,
     new: Vec<Job<M, T>>,
@@ -98,28 +105,32 @@ impl<M: Machine, T> Jobs<M, T> {
 }
 
 impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S, P> {
-    /// From now on, runs of more than `short_bytes` become jobs. The host must [take](Replicas::take_jobs) them after each half of a turn.
+    /// Enables jobs: from now on, runs of more than `short_bytes` become jobs. The host must
+    /// [take](Replicas::take_jobs) the jobs after each half of a turn.
     pub fn use_jobs(&mut self, short_bytes: u64) {
         self.jobs.short_bytes = Some(short_bytes);
     }
 
-    /// From now on, a crowded turn gives its short runs to `crew`.
+    /// Enables parallel application: from now on, a turn with many entries runs its short runs on the given
+    /// thread pool.
     pub fn use_crew(&mut self, crew: Crew<M, S::Table>) {
         self.jobs.crew = Some(crew);
     }
 
-    /// The jobs that were made since the last call. They may run on any thread, and in any order.
+    /// Returns the jobs created since the last call. They may run on any thread, and in any order.
     pub fn take_jobs(&mut self) -> Vec<Job<M, S::Table>> {
         std::mem::take(&mut self.jobs.new)
     }
 
-    /// The next turn stores the result and answers its callers. Not between the halves of a turn.
+    /// Hands back a job's result. The next turn stores it and replies to its callers. Must not be called
+    /// between the two halves of a turn.
     pub fn finish_job(&mut self, finished: FinishedJob<M::Effect>) {
         self.dirty.insert(finished.group);
         self.jobs.finished.push(finished);
     }
 
-    /// The groups that are behind and can go on.
+    /// Returns the groups that are behind and can continue, because they have no running job and their state
+    /// is not congested.
     pub(crate) fn unblocked(&self) -> impl Iterator<Item = GroupId> + '_ {
         let is_free = |id: &GroupId| self.replicas.get(id).is_none_or(|replica| replica.job.is_none());
         self.jobs.behind.iter().copied().filter(is_free).filter(|&id| !self.state.is_congested(id))
@@ -132,21 +143,24 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         unapplied.sum::<u64>() > LAG_ENTRIES
     }
 
-    /// Whether this store leads a group whose other voters all lag, or are unfit to take over for another reason. Bulk writes should
-    /// wait then, or the loss of this store would stop the group until a long log is applied (CO-19).
+    /// Returns whether this store leads the group while all of its other voters lag or are otherwise unfit to
+    /// take over. Bulk writes should then wait, because the loss of this store would stop the group until a
+    /// long log has been applied (CO-19).
     pub fn is_ahead_of_all(&self, id: GroupId) -> bool {
         let Some(replica) = self.replicas.get(&id) else { return false };
         let is_fit = |&store: &StoreId| store != replica.me && self.peers.is_staying(store);
         replica.is_raft_leader() && !replica.is_alone() && !replica.membership().voters.iter().any(is_fit)
     }
 
-    /// Whether the bulk writes of a group wait for its followers now. A few always pass: a store may lag for ever because of groups
-    /// that are not slowed, since their other followers keep up.
+    /// Returns whether the group's bulk writes must currently wait for its followers. A few are always let
+    /// through, because a store may lag forever due to other groups that are not throttled, since their other
+    /// followers keep up.
     pub fn holds_bulk_writes(&self, id: GroupId) -> bool {
         self.ticks % HOLD_TICKS >= OPEN_TICKS && self.is_ahead_of_all(id)
     }
 
-    /// The first half of a turn: results of jobs, and entries that change no members, of the groups that are led here.
+    /// Runs in the first half of a turn. For the groups that this store leads, stores job results and applies
+    /// committed entries, unless they include a membership change.
     pub(crate) fn apply_led(
         &mut self,
         committed: &mut Vec<(GroupId, Vec<Entry>)>,
@@ -162,7 +176,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         self.apply(finished, decided.into_iter().collect())
     }
 
-    /// The second half of a turn: all that is left of `groups`. Changes of members are durable as committed by now.
+    /// Runs in the second half of a turn, and applies everything that remains for `groups`. By now, the
+    /// commitment of any membership changes is durable.
     pub(crate) fn apply_rest(
         &mut self,
         groups: &BTreeSet<GroupId>,
@@ -209,7 +224,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         Ok(answers)
     }
 
-    /// A result is dropped if its replica has got another state meanwhile.
+    /// Stores the results of finished jobs. A result is discarded if its replica's state has been replaced in
+    /// the meantime.
     fn take_results(
         &mut self,
         finished: Vec<FinishedJob<M::Effect>>,
@@ -233,7 +249,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         Ok(())
     }
 
-    /// Applies entries, or makes a job of them, if they are the next ones.
+    /// Applies `entries`, or creates a job for them, if they directly follow the group's applied index.
     fn apply_to(
         &mut self,
         id: GroupId,
@@ -275,7 +291,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         Ok(())
     }
 
-    /// Tells raft and the waiting reads how far a group is.
+    /// Reports a group's applied index to raft, and releases the reads that were waiting for it.
     fn note_applied(&mut self, id: GroupId) {
         let Some(replica) = self.replicas.get_mut(&id) else { return };
         let index = replica.applied.index;
@@ -293,13 +309,14 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         };
     }
 
-    /// Reacts to new members of these groups.
+    /// Handles a membership change in each of `groups`.
     fn changed(&mut self, groups: &[GroupId]) -> Result<(), GroupError> {
         if groups.is_empty() {
             return Ok(());
         }
         for &id in groups {
-            // A replica that is behind may have been added again, and then the others count on its log.
+            // A replica that is behind may have been added back by a later entry, in which case the other
+            // members rely on its log.
             let gone = self.replicas.get(&id).is_some_and(|replica| {
                 !replica.is_member()
                     && replica.is_known_to_be_gone()

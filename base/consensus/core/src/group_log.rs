@@ -1,5 +1,5 @@
-//! One group's log as raft reads it. Its bounds and newest entries are in memory; the rest is read from the
-//! store.
+//! One group's log, as raft reads it. The log's bounds and newest entries are in memory, and the rest is read
+//! from the store.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -12,8 +12,8 @@ use raft::{GetEntriesContext, RaftState, Storage, StorageError as RaftStorageErr
 use crate::membership::Membership;
 use crate::storage::{GroupId, LogState, LogStore, SnapshotMeta, StorageError};
 
-/// Entries kept in memory until they are applied. A group that lags further behind reads them from the store
-/// again.
+/// Limits for the entries that are cached in memory until they are applied. A group that lags further behind
+/// reads them from the store again.
 const CACHE_ENTRIES_MAX: usize = 4096;
 const CACHE_BYTES_MAX: usize = 2 << 20;
 
@@ -22,7 +22,8 @@ pub(crate) struct GroupLog<L> {
     store: Arc<L>,
     hard: HardState,
     conf: ConfState,
-    /// Index and term that the log begins after: those of the last entry that the snapshot covers.
+    /// The index and term that precede the log's first entry. They belong to the last entry that the snapshot
+    /// covers.
     before: (u64, u64),
     last: u64,
     /// Term of the entry at `last`, kept here because raft panics if reading it fails.
@@ -31,18 +32,18 @@ pub(crate) struct GroupLog<L> {
     cache_bytes: usize,
     /// The snapshot that can be sent to a follower.
     snapshot: Option<SnapshotMeta>,
-    /// Log index of the applied members. A snapshot with older members is not sent: it may be from an earlier
-    /// time in which the follower was a member.
+    /// Log index of the applied membership. A snapshot with an older membership is not sent, because it may
+    /// date from an earlier period in which the follower was a member.
     members_index: u64,
-    /// Raft asked for a snapshot, and no suitable one existed.
+    /// Whether raft has requested a snapshot when no suitable one existed.
     snapshot_asked: Cell<bool>,
-    /// The error of a failed read: raft has no way to pass it on.
+    /// The error of a failed read. It is stored here because raft has no way to propagate it.
     failure: RefCell<Option<StorageError>>,
 }
 
 impl<L: LogStore> GroupLog<L> {
-    /// `before`: index and term that the log begins after; `last_term`: term of the last entry; `membership`:
-    /// that of the applied state.
+    /// Creates the log of a group. `before` is the index and term that precede the first entry, `last_term`
+    /// is the term of the last entry, and `membership` is the membership of the applied state.
     pub(crate) fn new(
         group: GroupId,
         store: Arc<L>,
@@ -75,7 +76,7 @@ impl<L: LogStore> GroupLog<L> {
         }
     }
 
-    /// The index the log begins after.
+    /// Returns the index that precedes the log's first entry.
     pub(crate) fn before(&self) -> u64 {
         self.before.0
     }
@@ -88,27 +89,27 @@ impl<L: LogStore> GroupLog<L> {
         &self.hard
     }
 
-    /// A snapshot is durable and can be sent from now on.
+    /// Records a durable snapshot, which can be sent to followers from now on.
     pub(crate) fn set_snapshot(&mut self, meta: SnapshotMeta) {
         self.snapshot = Some(meta);
     }
 
-    /// The entry at `index` made the current members.
+    /// Records that the entry at `index` established the current membership.
     pub(crate) fn set_members(&mut self, index: u64) {
         self.members_index = index;
     }
 
-    /// Whether raft asked for a snapshot that does not exist; true once per request.
+    /// Returns whether raft has requested a snapshot that does not exist, and clears the request.
     pub(crate) fn take_snapshot_asked(&self) -> bool {
         self.snapshot_asked.take()
     }
 
-    /// The error of a read that failed since the last call, if any.
+    /// Returns the error of a read that failed since the last call, if any.
     pub(crate) fn take_failure(&self) -> Option<StorageError> {
         self.failure.take()
     }
 
-    /// All entries were removed; the log continues after (index, term).
+    /// Records that all entries were removed, and that the log continues after (`index`, `term`).
     pub(crate) fn restarted(&mut self, index: u64, term: u64) {
         self.cache.clear();
         self.cache_bytes = 0;
@@ -116,7 +117,7 @@ impl<L: LogStore> GroupLog<L> {
         (self.last, self.last_term) = (index, term);
     }
 
-    /// These entries were written durably.
+    /// Records that `entries` were written durably.
     pub(crate) fn appended(&mut self, entries: Vec<Entry>) {
         let Some(first) = entries.first().map(|entry| entry.index) else { return };
         while let Some(replaced) = self.cache.pop_back_if(|entry| entry.index >= first) {
@@ -141,18 +142,18 @@ impl<L: LogStore> GroupLog<L> {
         self.hard = hard;
     }
 
-    /// The entries up to `index` were applied, so they leave the cache.
+    /// Records that the entries up to `index` were applied, and removes them from the cache.
     pub(crate) fn applied(&mut self, index: u64) {
         while self.cache.front().is_some_and(|entry| entry.index <= index) {
             self.forget_first();
         }
         if self.cache.is_empty() {
-            // An idle group does not keep the buffer of its busy times.
+            // Release the buffer, so that an idle group does not keep its peak capacity.
             self.cache.shrink_to(8);
         }
     }
 
-    /// A snapshot at (index, term) is durable, and the entries up to it were removed.
+    /// Records that a snapshot at (`index`, `term`) is durable, and that the entries up to it were removed.
     pub(crate) fn truncated(&mut self, index: u64, term: u64) {
         self.before = (index, term);
     }
@@ -185,9 +186,9 @@ impl<L: LogStore> Storage for GroupLog<L> {
         if self.cached(low).is_none() {
             return self.store.entries(self.group, low, high, max_bytes).or_else(|error| {
                 self.failure.replace(Some(error));
-                // Raft accepts this error only where it can wait, and panics elsewhere. Everywhere, it
-                // accepts fewer entries than it asked for. The host finds the failure and stops before it
-                // acts on the result.
+                // Raft accepts `LogTemporarilyUnavailable` only where it can wait, and panics elsewhere. It
+                // always accepts fewer entries than it requested. The host sees the recorded failure and
+                // stops before it acts on the result.
                 if context.can_async() {
                     Err(raft::Error::Store(RaftStorageError::LogTemporarilyUnavailable))
                 } else {
@@ -233,8 +234,8 @@ impl<L: LogStore> Storage for GroupLog<L> {
     }
 
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
-        // A snapshot from before `to` became a member is useless to it: `to` would not find itself among the
-        // members.
+        // A snapshot from before `to` became a member is useless to `to`, which would not find itself among
+        // the members.
         let fit = |meta: &&SnapshotMeta| {
             let members = &meta.membership;
             meta.index >= request_index

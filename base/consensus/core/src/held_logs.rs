@@ -1,9 +1,11 @@
-//! Keeps entries that a snapshot covers, until the readers of backups have had them (CO-15).
+//! Keeps entries that a snapshot already covers until the backup readers have read them (CO-15).
 //!
-//! Raft and the decisions about snapshots know nothing of these entries: for them the log is cut. Only its removal from the store waits.
-//! So holding causes no snapshot, and what is held can be given up at any moment. The reader then meets a gap, and fetches a snapshot.
+//! Raft and the snapshot policy are unaware of these entries, and consider the log truncated. Only the
+//! removal of the entries from the store is delayed. So holding entries never triggers a snapshot, and held
+//! entries can be dropped at any time. The reader then encounters a gap, and fetches a snapshot.
 //!
-//! Readers are known only in memory, and only to the leader that they ask. A start removes what the run before it has held.
+//! Readers are tracked only in memory, and only by the leader that they contact. A start removes the entries
+//! that the previous run was holding.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,34 +16,35 @@ use crate::open::FOUNDED;
 use crate::replicas::{GroupError, Replicas};
 use crate::storage::{GroupId, LogStore, SnapshotStore, StateStore};
 
-/// The entries of a reader are kept for this long after its last request.
+/// How long entries are kept for a reader after its last request.
 pub const READER_TIME: Duration = Duration::from_secs(120);
-/// A cluster has four places. A further reader replaces the one that has not asked for the longest time.
+/// Maximum number of tracked readers. A cluster has four places (backup destinations). An additional reader
+/// replaces the least recently active one.
 const READERS_MAX: usize = 16;
-/// Until [`Replicas::hold_at_most`] sets another limit.
+/// Default limit for held bytes, until [`Replicas::hold_at_most`] sets another.
 const HELD_BYTES_MAX: u64 = 1 << 30;
 
-/// The earliest cursor that a log continues.
+/// The earliest cursor position from which a log can be read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Start {
-    /// 0: the log has everything since the founding.
+    /// The index of the earliest cursor, or 0 if the log has every entry since the group was founded.
     pub(crate) index: u64,
-    /// `None`: the log has the entry itself.
+    /// The term at `index`, or `None` if the log still contains that entry.
     pub(crate) term: Option<u64>,
 }
 
-/// The entries of a group up to its snapshot that the store still has.
+/// The entries of a group that its snapshot covers but that the store still has.
 #[derive(Debug, Clone, Copy)]
 struct Held {
     start: Start,
-    /// An estimate.
+    /// Estimated size of the held entries.
     bytes: u64,
 }
 
 #[derive(Debug, Default)]
 struct Reader {
     asked_at: Duration,
-    /// The last entry that it has of each group.
+    /// For each group, the index of the last entry that the reader has.
     cursors: BTreeMap<GroupId, u64>,
 }
 
@@ -50,7 +53,7 @@ pub(crate) struct HeldLogs {
     readers: BTreeMap<u64, Reader>,
     groups: BTreeMap<GroupId, Held>,
     bytes_max: u64,
-    /// Something may have to be removed.
+    /// Whether something has changed that may allow or require removing held entries.
     has_changed: bool,
     releases: u64,
 }
@@ -68,7 +71,8 @@ impl Default for HeldLogs {
 }
 
 impl HeldLogs {
-    /// Notes a request of a reader, and returns its cursors. Reader 0 has none.
+    /// Records a request from a reader, and returns its cursors. Returns `None` for reader 0, which is not
+    /// tracked.
     pub(crate) fn asked(&mut self, reader: u64, now: Duration) -> Option<&mut BTreeMap<GroupId, u64>> {
         if reader == 0 {
             return None;
@@ -83,19 +87,20 @@ impl HeldLogs {
         Some(&mut reader.cursors)
     }
 
-    /// The earliest cursor of the group that is not before `start`.
+    /// Returns the earliest reader cursor for the group that is not before `start`.
     pub(crate) fn first_cursor(&self, id: GroupId, start: Start) -> Option<u64> {
         let cursors = self.readers.values().filter_map(|reader| reader.cursors.get(&id).copied());
         cursors.filter(|&index| index >= start.index).min()
     }
 
-    /// A new snapshot covers `bytes` more of a log that the store has from `start` on.
+    /// Records that a new snapshot covers another `bytes` of the group's log, which the store has from
+    /// `start` onwards.
     pub(crate) fn hold(&mut self, id: GroupId, start: Start, bytes: u64) {
         self.groups.entry(id).or_insert(Held { start, bytes: 0 }).bytes += bytes;
         self.has_changed = true;
     }
 
-    /// The store has no entries of the group before its snapshot any more.
+    /// Records that the store no longer has any entries that the group's snapshot covers.
     pub(crate) fn forget(&mut self, id: GroupId) {
         self.groups.remove(&id);
     }
@@ -104,7 +109,8 @@ impl HeldLogs {
         self.groups.values().map(|held| held.bytes).sum()
     }
 
-    /// Drops the earliest cursor of the group that holds most, if all hold too much. Returns that group.
+    /// If the held entries have reached their limit, drops the earliest cursor of the group that holds the
+    /// most, and returns that group.
     fn drop_slowest(&mut self) -> Option<GroupId> {
         let largest = self.groups.iter().max_by_key(|(_, held)| held.bytes);
         let (&id, held) = largest.filter(|_| self.bytes() >= self.bytes_max)?;
@@ -119,31 +125,33 @@ impl HeldLogs {
 }
 
 impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S, P> {
-    /// Limits the bytes that are held for readers, and removes what is too much or no longer needed. With 0, nothing is held. `now` is
-    /// the monotonic time.
+    /// Limits the bytes that are held for readers, and removes the entries that exceed the limit or are no
+    /// longer needed. A limit of 0 holds nothing. `now` is the monotonic time.
     pub fn hold_at_most(&mut self, bytes: u64, now: Duration) {
         self.held.has_changed |= bytes < self.held.bytes_max;
         self.held.bytes_max = bytes;
         self.release_logs(now);
     }
 
-    /// About how many bytes of the log are there only for readers.
+    /// Returns approximately how many bytes of the log are kept only for readers.
     pub fn held_bytes(&self) -> u64 {
         self.held.bytes()
     }
 
-    /// When an idle store should call [`Replicas::hold_at_most`], because the time of a reader is over.
+    /// Returns when the next reader expires, at which time an idle store should call
+    /// [`Replicas::hold_at_most`].
     pub fn held_until(&self) -> Option<Duration> {
         let oldest = self.held.readers.values().map(|reader| reader.asked_at).min();
         oldest.filter(|_| !self.held.groups.is_empty()).map(|asked_at| asked_at + READER_TIME)
     }
 
-    /// How many times held entries were removed, which leaves disk space to give back.
+    /// Returns how many times held entries have been removed. Each removal leaves disk space to reclaim.
     pub fn releases(&self) -> u64 {
         self.held.releases
     }
 
-    /// `None` if the group has no replica here.
+    /// Returns the earliest position from which the group's log can be read, or `None` if the group has no
+    /// replica on this store.
     pub(crate) fn log_start(&self, id: GroupId) -> Option<Start> {
         if let Some(held) = self.held.groups.get(&id) {
             return Some(held.start);
@@ -175,7 +183,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         let covered = replica.node.store().before();
         let first = match self.held.first_cursor(id, held.start).filter(|&cursor| cursor < covered) {
             None => covered + 1,
-            // Index 1 is no entry, so there is nothing to remove yet.
+            // Index 1 is not a real entry, so there is nothing to remove yet.
             Some(cursor) if cursor == held.start.index || cursor <= FOUNDED.0 => {
                 self.held.groups.insert(id, held);
                 return;
@@ -187,7 +195,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
             }
         };
         self.held.releases += 1;
-        // As for a snapshot that cannot be written, the host goes on. The next cut removes these entries, too.
+        // Treat a failure like a snapshot that cannot be written: the host continues, and the next truncation
+        // removes these entries too.
         if let Err(error) = self.log.truncate(id, first) {
             self.snapshot_failed = Some(GroupError { group: id, error });
         }

@@ -1,6 +1,8 @@
-//! Runs committed commands on a table: on the thread of the replicas, or as a [`Job`] on any other (CO-17).
+//! Runs committed commands on a table, either on the replicas' thread or as a [`ApplyJob`] on any other
+//! thread (CO-17).
 //!
-//! A run changes nothing. Its result becomes the group's state when the replica takes it in.
+//! Running commands does not modify the group. The result becomes the group's state only when the replica
+//! accepts it.
 
 use std::fmt;
 
@@ -11,10 +13,11 @@ use raft::eraftpb::{Entry, EntryType};
 
 use crate::storage::{GroupId, StorageError};
 
-/// Once a job has changed this many rows, it leaves the other entries to the next one. The thread of the replicas stores them.
+/// Number of changed rows after which a job stops and leaves the remaining entries to the next job. The limit
+/// exists because the replicas' thread must store the rows.
 const JOB_ROWS: usize = 2048;
 
-/// What a run of commands has done.
+/// The result of running a sequence of commands.
 pub(crate) struct Run<E> {
     pub(crate) batch: Batch,
     pub(crate) hash: StateHash,
@@ -24,7 +27,7 @@ pub(crate) struct Run<E> {
 pub(crate) struct RunEntry<E> {
     pub(crate) index: u64,
     pub(crate) term: u64,
-    /// `None` for the entries of raft itself.
+    /// The command's result, or `None` for raft's own entries.
     pub(crate) applied: Option<Applied<E>>,
 }
 
@@ -32,7 +35,8 @@ pub(crate) fn changes_members(entry: &Entry) -> bool {
     entry.get_entry_type() != EntryType::EntryNormal
 }
 
-/// Runs entries as one transaction, up to a change of the members, or to the one that changes the `rows_max`th row.
+/// Runs entries as one transaction. Stops before a membership change, or once `rows_max` rows have been
+/// changed.
 pub(crate) fn run<M: Machine>(
     machine: &M,
     table: &impl Table,
@@ -54,7 +58,8 @@ pub(crate) fn run<M: Machine>(
     Ok(Run { batch, hash, entries: ran })
 }
 
-/// Commands of one group, with the state that they follow. The group applies nothing else until the result is back.
+/// Commands of one group, together with the state that precedes them. The group applies nothing else until
+/// the result is returned.
 #[must_use = "its group waits for the result"]
 pub struct Job<M, T> {
     pub(crate) group: GroupId,
@@ -65,7 +70,7 @@ pub struct Job<M, T> {
     pub(crate) entries: Vec<Entry>,
 }
 
-/// The result of a [`Job`], for [`Replicas::finish_job`](crate::Replicas::finish_job).
+/// The result of a [`ApplyJob`], for [`Replicas::finish_job`](crate::Replicas::finish_job).
 pub struct FinishedJob<E> {
     pub(crate) group: GroupId,
     pub(crate) number: u64,
@@ -79,15 +84,15 @@ impl<M: Machine, T: Table> Job<M, T> {
     }
 }
 
-/// Threads that apply the short runs of a crowded turn at the same time.
+/// A thread pool that applies the short runs of a busy turn in parallel.
 pub struct Crew<M: Machine, T> {
     pub threads: u64,
-    /// A turn is crowded if it has this many entries to apply, in several groups.
+    /// Minimum number of entries, in more than one group, that a turn must apply for the pool to be used.
     pub entries_min: usize,
     pub run: RunAll<M, T>,
 }
 
-/// Returns when all jobs have run.
+/// Runs jobs in parallel, and returns their results when all have finished.
 type RunAll<M, T> = fn(Vec<Job<M, T>>) -> Vec<FinishedJob<<M as Machine>::Effect>>;
 
 impl<M: Machine, T> fmt::Debug for Crew<M, T> {

@@ -1,56 +1,64 @@
-//! Many raft groups in one deterministic loop without a clock.
+//! Runs many raft groups in one deterministic loop, without reading a clock.
 //!
-//! [`Replicas`] owns a [`raft::RawNode`] per group. Each [`Replicas::turn`] serves all groups together: it collects
-//! every group's `Ready`, applies and answers what was committed before in the groups it leads, writes all
-//! logs with **one** write and **one** fsync, and then applies and answers the rest. Group commit is the
-//! design, not an optimisation. `Replicas` has no threads, clock or sockets: the shell (`eggs-consensus`) and
-//! the simulation drive it over the traits of [`storage`].
+//! [`Replicas`] owns a [`raft::RawNode`] per group. Each [`Replicas::turn`] serves all groups together. It
+//! collects every group's `Ready`, applies and answers the previously committed entries of the groups that it
+//! leads, writes all logs with **one** write and **one** fsync, and then applies and answers the rest. Group
+//! commit is fundamental to the design, not an optimisation. `Replicas` has no threads, clock or sockets: the
+//! I/O layer (`eggs-consensus`) and the simulation drive it through the traits in [`storage`].
 //!
-//! The snapshot files and the log are the truth; the state store holds only what follows from them.
+//! The snapshot files and the log are the source of truth. The state store holds only data derived from them.
 //!
 //! Invariants:
-//! - **CO-1** An answer leaves only after its entry is durable on a quorum and applied. A vote or an
-//!   acknowledgement leaves only after what it promises is durable here.
-//! - **CO-2** State rows, applied index, members and state hash of a group change together: after a crash, a
-//!   change is there as a whole or not at all.
-//! - **CO-3** A group's log is truncated only up to a durable snapshot whose rows were found to have the
-//!   expected state hash. Rows with another hash make the host open its store again, which rebuilds them.
-//! - **CO-4** After a start, a group's rows are used only after they were found to have the stored state
-//!   hash. State is used only if the log continues it; otherwise it is rebuilt from
-//!   snapshot and log.
+//! - **CO-1** A reply is sent only after its entry is durable on a quorum and applied. A vote or an
+//!   acknowledgement is sent only after what it promises is durable locally.
+//! - **CO-2** A group's state rows, applied index, members and state hash change atomically: after a crash, a
+//!   change is either fully present or absent.
+//! - **CO-3** A group's log is truncated only up to a durable snapshot whose rows were verified against the
+//!   expected state hash. If the hash differs, the host reopens its store, which rebuilds the rows.
+//! - **CO-4** After a start, a group's rows are used only after they have been verified against the stored
+//!   state hash. The state is used only if the log continues from it. Otherwise it is rebuilt from the
+//!   snapshot and the log.
 //! - **CO-5** Idle groups cost nothing: the cost of a turn depends on the groups with work, not on all
-//!   groups. Idle stores send each other one heartbeat, not one for each group. Every ten seconds, the leader
-//!   of each group is compared with the preferred one.
+//!   groups. Idle stores send each other one heartbeat, not one per group. Every ten seconds, each group's
+//!   leader is compared with its preferred leader.
 //! - **CO-6** The commands of a group are applied in log order, each exactly once.
-//! - **CO-7** A read is answered from the leader's state, as of a moment after the read came in: since then a
-//!   quorum has confirmed the leader, or a lease guarantees that no other store can lead yet.
-//! - **CO-8** A store that has lost something it promised (an empty disk, a damaged log) never takes part
-//!   again under the same id. A replica that was removed keeps its votes.
+//! - **CO-7** A read is answered from the leader's state as of some moment after the read arrived. Either a
+//!   quorum has confirmed the leader since the read arrived, or a lease guarantees that no other store can be
+//!   the leader yet.
+//! - **CO-8** A store that has lost something that it promised (an empty disk, a damaged log) never
+//!   participates again under the same id. A replica that was removed keeps its votes.
 //! - **CO-9** Members change one at a time, and additions come before removals. No change leaves a group
 //!   whose live and caught-up voters are not a quorum.
-//! - **CO-10** A group sleeps only while every member that is not silent has the same log, applied to the
-//!   same state hash. It wakes when it gets a request, or a message other than a late acknowledgement, and
-//!   when a store it depends on falls silent or restarts. A follower is not woken by a candidate that knows
-//!   nothing newer than it does, since that one may only be cut from the leader.
-//! - **CO-11** A snapshot from another store is used only after every byte of it was verified and is durable
-//!   here.
-//! - **CO-12** A host whose clock is off by more than the limit takes no proposals that another store could
-//!   take, and does not stand for election. The exception is a group that has long been without a leader: the
-//!   host may have entries that no other log has, so it stands, and hands leadership over once it is elected.
-//! - **CO-13** A store holds its ballast only while its disk has room, and adds data only then. Once enough was removed from a
-//!   full disk, it gets room again: no threshold keeps what is not needed, and no step is repeated in vain ([`space`]).
-//! - **CO-14** While a host serves, it deletes and replaces the state of a group in steps: a turn deletes a bounded
-//!   number of rows, and stores at most one page of a snapshot. No start uses a state that a crash left between two steps.
-//! - **CO-15** A leader keeps the entries after the cursor of a reader that has asked within two minutes, also if a snapshot covers them.
-//!   They are bounded, go first when the disk is tight, and cause no snapshot.
-//! - **CO-16** A read of a log has only applied entries, which continue the reader's cursor. If it reaches their end, it has all that was
-//!   committed before it came in.
-//! - **CO-17** A turn applies a bounded number of bytes. Longer runs are jobs, which see the state that their entries follow. A job's result
-//!   counts only if the replica still has that state. The short runs of a crowded turn are jobs too, and the turn waits for them.
-//! - **CO-18** A group serves as soon as its own rows are checked. Until then its replica does not vote, and does not count as missing.
-//! - **CO-19** No group is handed over to a store that lags in applying. While all other voters of a group lag, its bulk writes trickle.
+//! - **CO-10** A group sleeps only while all of its responsive members have the same log, applied to the same
+//!   state hash. It wakes when it gets a request or any message other than a late acknowledgement, and when a
+//!   store that it depends on becomes unresponsive or restarts. A follower is not woken by a candidate that
+//!   has nothing newer than the follower, since that candidate may merely be partitioned from the leader.
+//! - **CO-11** A snapshot from another store is used only after every byte of it has been verified and is
+//!   durable locally.
+//! - **CO-12** A host whose clock is off by more than the limit accepts no proposals that another store could
+//!   accept, and does not stand for election. The exception is a group that has had no leader for a long
+//!   time: the host may have entries that no other log has, so it stands for election, and transfers
+//!   leadership once it is elected.
+//! - **CO-13** A store holds its ballast, and adds data, only while its disk has enough free space. Once
+//!   enough data has been removed from a full disk, the store regains free space: no threshold causes
+//!   unneeded data to be kept, and no step is repeated without effect ([`space`]).
+//! - **CO-14** While a host is serving, it deletes and replaces a group's state incrementally: a turn deletes
+//!   a bounded number of rows, and stores at most one page of a snapshot. A state that a crash left between
+//!   two such steps is never used after a start.
+//! - **CO-15** A leader keeps the entries after the cursor of any reader that has sent a request in the last
+//!   two minutes, even if a snapshot covers them. These entries are bounded in size, are the first to be
+//!   removed when the disk is nearly full, and never trigger a snapshot.
+//! - **CO-16** A log read returns only applied entries, which continue from the reader's cursor. If it
+//!   reaches the last applied entry, it includes everything that was committed before the read arrived.
+//! - **CO-17** A turn applies a bounded number of bytes. Longer runs of entries become jobs, which run on the
+//!   state that precedes their entries. A job's result is used only if the replica still has that state. In a
+//!   turn with many entries, the short runs also become jobs, and the turn waits for them.
+//! - **CO-18** A group serves as soon as its own rows are checked. Until then its replica does not vote, and
+//!   does not count as missing.
+//! - **CO-19** Leadership is never transferred to a store that lags in applying entries. While all other
+//!   voters of a group lag, its bulk writes are throttled.
 //!
-//! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
+//! Items added to this crate after 0.3.0 are internal, unless `client/api.txt` lists them.
 
 mod applying;
 mod group_log;

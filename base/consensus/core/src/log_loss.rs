@@ -1,29 +1,29 @@
-//! Decides whether a log has lost something: first by the numbers of its files, then by what they hold.
+//! Decides whether a log has lost data, first from its file numbers and then from the files' contents.
 //!
-//! Files are removed from the oldest on, so a gap between them is a loss. But earlier versions kept the oldest
-//! files for reuse, and removed those that came after them, so their logs may have gaps. The files before the
-//! last gap are *stale*: nothing in them is needed ([`stale_files`]).
+//! Files are removed oldest first, so a gap in the numbers means that data was lost. However, earlier
+//! versions kept the oldest files for reuse and removed the files after them, so their logs may have harmless
+//! gaps. The files before the last gap are *stale*: nothing in them is needed ([`stale_files`]).
 //!
-//! If such a log has really lost a file, it looks the same. The loss is noticed by what is missing after the
-//! gap: the last write ([`End::must_reach`]), a group that a stale file names ([`lost_group`]), the votes of a
-//! group, or entries after the snapshot of a group or before its commit index (CO-8).
+//! If such a log has really lost a file, its file numbers look the same. The loss is then detected from what
+//! is missing after the gap: the last write ([`End::must_reach`]), a group that a stale file mentions
+//! ([`lost_group`]), a group's votes, or entries between a group's snapshot and its commit index (CO-8).
 
 use crate::storage::StorageError;
 
-/// How far a log goes.
+/// The position at which a log ends.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct End {
-    /// Number of the last write.
+    /// Sequence number of the last write.
     pub sequence: u64,
-    /// Number of the newest file of moved entries (0 if there is none), and how much of it is written.
+    /// The number of the newest rewrite file (0 if no such file exists), and the length of its written part.
     pub moved: (u64, u64),
 }
 
 impl End {
-    /// Compares the end of a log with a point that the log had reached.
+    /// Checks that the log still reaches `before`, a position that it had reached earlier.
     ///
     /// # Errors
-    /// Damage if the log ends before that.
+    /// Returns a damage error if the log ends before that position.
     pub fn must_reach(self, before: End) -> Result<(), StorageError> {
         if self.sequence < before.sequence {
             return Err(StorageError::damaged(format!(
@@ -41,11 +41,11 @@ impl End {
     }
 }
 
-/// Returns how many of a log's files are stale: the oldest ones. `numbers` are those of all its files, in
+/// Returns how many of a log's oldest files are stale. `numbers` lists the numbers of all its files, in
 /// order.
 ///
 /// # Errors
-/// Damage if a file is missing that was needed.
+/// Returns a damage error if a needed file is missing.
 pub fn stale_files(numbers: &[u64], may_have_gaps: bool) -> Result<usize, StorageError> {
     match numbers.windows(2).rposition(|pair| pair[1] != pair[0] + 1) {
         None => Ok(0),
@@ -58,8 +58,8 @@ pub fn stale_files(numbers: &[u64], may_have_gaps: bool) -> Result<usize, Storag
     }
 }
 
-/// Finds a group that stale files name, but that the log does not know without them. A group is removed only
-/// by a record that says so, so a file that was needed is lost.
+/// Finds a group that the stale files mention but that is unknown to the rest of the log. Groups are removed
+/// only by an explicit record, so such a group means that a needed file was lost.
 pub fn lost_group<G: PartialEq>(named: impl IntoIterator<Item = G>, known: &[G]) -> Option<G> {
     named.into_iter().find(|group| !known.contains(group))
 }

@@ -1,7 +1,9 @@
-//! Answers `ReadLog`: the applied entries of the groups that this store leads, for backups (CO-16).
+//! Answers `ReadLog` requests, with which backups read the applied entries of the groups that this store
+//! leads (CO-16).
 //!
-//! A request first waits until each of its groups is confirmed or lost, as any read does (CO-7). Then the logs are read once. Requests are
-//! answered between turns, and each reads a bounded number of entries, so readers do not hold up the groups.
+//! Like any read, a request first waits until this store's leadership of each of its groups is either
+//! confirmed or lost (CO-7). Then the logs are read once. Requests are answered between turns, and each reads
+//! a bounded number of entries, so readers do not delay the groups.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -19,25 +21,28 @@ use crate::replica::Replica;
 use crate::replicas::{Grant, GroupError, ProposeError, ReadTicket, Replicas};
 use crate::storage::{GroupId, LogStore, SnapshotStore, StateStore, StorageError};
 
-/// The entries or rows of one reply, unless its first entry is longer.
+/// Maximum size of the entries or rows in one reply, unless its first entry alone is larger.
 pub const REPLY_BYTES: usize = 2 << 20;
-/// Entries that one request reads. Each may cost a read of a page, which takes microseconds. A reader sends a request every few turns, so
-/// this must be several times what a turn takes in.
+/// Maximum number of entries that one request reads. Each entry may cost a page read, which takes
+/// microseconds. A reader sends a request only every few turns, so this must be several times the number of
+/// requests that a turn admits.
 const REPLY_ENTRIES: u64 = 4096;
-/// A longer entry may not fit a message, together with the ends of all other groups.
+/// Maximum size of an entry in a reply. A larger entry might not fit in a message together with the log ends
+/// of all other groups.
 const ENTRY_BYTES_MAX: usize = MESSAGE_BYTES_MAX - (64 << 10);
-/// Requests that wait. Further ones are refused as busy.
+/// Maximum number of waiting requests. Further requests are rejected as busy.
 const WAITING_MAX: usize = 32;
-/// Groups that are not confirmed after this time are left out.
+/// Maximum time to wait for confirmation. Groups that are still unconfirmed after this time are omitted from
+/// the reply.
 const CONFIRM_MAX: Duration = Duration::from_secs(2);
 
-/// The end of a request of [`Replicas::read_log`].
+/// The outcome of a [`Replicas::read_log`] request.
 #[derive(Debug)]
 pub struct LogAnswer {
     pub ticket: ReadTicket,
     /// The request's first group.
     pub group: GroupId,
-    /// `None`: this store does not lead that group any more.
+    /// The reply, or `None` if this store no longer leads `group`.
     pub reply: Option<pb::ReadLogReply>,
 }
 
@@ -51,7 +56,7 @@ struct LogRead {
     unconfirmed: BTreeMap<ReadTicket, GroupId>,
 }
 
-/// The requests that wait, the oldest first.
+/// The waiting requests, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct LogReads(VecDeque<LogRead>);
 
@@ -60,7 +65,7 @@ impl LogReads {
         self.0.iter().any(|read| read.unconfirmed.is_empty())
     }
 
-    /// Takes in the results of half a turn.
+    /// Records the read tickets that half a turn has confirmed or lost.
     pub(crate) fn settle(&mut self, confirmed: &[ReadTicket], lost: &[ReadTicket]) {
         for read in &mut self.0 {
             read.confirmed.extend(confirmed.iter().filter_map(|ticket| read.unconfirmed.remove(ticket)));
@@ -77,18 +82,19 @@ impl LogReads {
     }
 }
 
-/// What a reply may still take.
+/// The remaining capacity of a reply.
 #[derive(Debug)]
 struct Budget {
     bytes: usize,
     entries: u64,
-    /// The next part is the first one, which has an entry however long that is.
+    /// Whether the next part is the reply's first, which always includes at least one entry, however large.
     is_first: bool,
 }
 
 impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S, P> {
-    /// Asks for the logs or a snapshot. `group` is the first one of `op` ([`pb::ReadLog::check`]), and the caller's clock has observed
-    /// `op.cut`. [`Replicas::answer_log_read`] returns the reply.
+    /// Submits a request for logs or a snapshot. `group` must be the first group in `op`
+    /// ([`pb::ReadLog::check`]), and the caller's clock must have observed `op.cut`.
+    /// [`Replicas::answer_log_read`] returns the reply.
     pub fn read_log(
         &mut self,
         group: GroupId,
@@ -117,10 +123,10 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         Ok(ticket)
     }
 
-    /// Answers one request that waits no longer. Call this after every turn.
+    /// Answers one request that is ready. Call this after every turn.
     ///
     /// # Errors
-    /// If the log, the state or a snapshot cannot be read. The host must stop.
+    /// Fails if the log, the state or a snapshot cannot be read. The host must then stop.
     pub fn answer_log_read(&mut self, now: Now) -> Result<Option<LogAnswer>, GroupError> {
         let Some(read) = self.log_reads.take_ready(now.monotonic) else { return Ok(None) };
         let LogRead { ticket, group, op, confirmed: mut led, .. } = read;
@@ -141,7 +147,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         Ok(Some(LogAnswer { ticket, group, reply: Some(reply) }))
     }
 
-    /// Notes from where a reader will go on. Those are the cursors of its request, because the reply may be lost.
+    /// Records the positions from which a reader will continue. Uses the cursors in the request, because the
+    /// reply may be lost.
     fn note_reader(&mut self, op: &pb::ReadLog, group: GroupId, reply: &pb::ReadLogReply, now: Duration) {
         let start = self.log_start(group).map_or(0, |start| start.index);
         let Some(cursors) = self.held.asked(op.reader, now) else { return };
@@ -151,11 +158,12 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
             cursors.remove(&GroupId(part.group as u16));
         }
         if let Some(part) = &reply.snapshot {
-            // Until it has all rows, it may still go on from its cursor.
+            // Until the reader has all rows of the snapshot, it may still continue from its old cursor.
             let cursor = cursors.get(&group).copied().filter(|&index| index >= start);
             cursors.insert(group, cursor.unwrap_or(part.index).min(part.index));
         }
-        // It tells only the leader of a group how far it is.
+        // Keep only the cursors of groups that this store leads, because a reader reports its progress only
+        // to a group's leader.
         cursors.retain(|id, _| self.replicas.get(id).is_some_and(Replica::leads));
     }
 
@@ -174,7 +182,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
             budget.is_first = false;
             match part {
                 Some(part) if part.entries.iter().any(|entry| entry.len() > ENTRY_BYTES_MAX) => {
-                    // The reader gets what this entry has done from a snapshot.
+                    // The entry is too large to send, so the reader gets its effects from a snapshot instead.
                     self.want_snapshot(id, now);
                     parts.push(gap(cursor));
                 }
@@ -184,7 +192,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         Ok(parts)
     }
 
-    /// `None`: the reply has no room for this group.
+    /// Builds the reply part for one group. Returns `None` if the reply has no capacity left for it.
     fn log_part(
         &self,
         id: GroupId,
@@ -229,7 +237,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         Ok(Some(part))
     }
 
-    /// The term of an applied entry that is not before `start`.
+    /// Returns the term of the applied entry at `index`, which must not be before `start`.
     fn term_at(&self, id: GroupId, start: Start, index: u64) -> Result<u64, StorageError> {
         match start.term {
             Some(term) if index == start.index => Ok(term),
@@ -238,7 +246,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         }
     }
 
-    /// As many of the entries after `index`, up to `last`, as the budget allows. `last` is that of a leader, so it is after the founding.
+    /// Returns as many of the entries after `index`, up to `last`, as the budget allows. `last` is a leader's
+    /// applied index, so it is past the founding index.
     fn entries_after(
         &self,
         id: GroupId,
@@ -262,7 +271,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         Ok(entries)
     }
 
-    /// Entries `first..=last` as far as they fit `bytes_max`, and at least one.
+    /// Returns as many of the entries `first..=last` as fit in `bytes_max`, but at least one.
     fn stored_entries(
         &self,
         id: GroupId,
@@ -286,7 +295,7 @@ fn gap(cursor: &pb::LogCursor) -> pb::LogPart {
     pb::LogPart { group: cursor.group, is_gap: true, ..Default::default() }
 }
 
-/// The encoded [`pb::LogEntry`]. It is empty for the entries of raft itself.
+/// Returns the entry's encoded [`pb::LogEntry`], which is empty for raft's own entries.
 fn command_of(entry: Entry) -> Bytes {
     if entry.get_entry_type() == EntryType::EntryNormal { entry.data } else { Bytes::new() }
 }

@@ -6,17 +6,17 @@ use raft::eraftpb::{ConfChangeType, ConfChangeV2, ConfState, Entry, EntryType};
 
 use crate::storage::StorageError;
 
-/// The members of a group as of a log index; voters and learners are sorted and disjoint.
+/// The members of a group as of a log index. `voters` and `learners` are sorted and disjoint.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Membership {
     pub voters: Vec<StoreId>,
     pub learners: Vec<StoreId>,
-    /// Index of the entry that made these the members; 0 if the group was founded with them.
+    /// Index of the entry that established this membership, or 0 if it is the group's initial membership.
     pub index: u64,
 }
 
 impl Membership {
-    /// The members that a group is founded with.
+    /// Returns the initial membership of a group with these voters.
     pub fn founding(voters: &[StoreId]) -> Self {
         let mut voters = voters.to_vec();
         voters.sort_unstable();
@@ -28,17 +28,17 @@ impl Membership {
         self.voters.contains(&store) || self.learners.contains(&store)
     }
 
-    /// Voters, then learners.
+    /// Returns all members: first the voters, then the learners.
     pub fn members(&self) -> impl Iterator<Item = StoreId> + '_ {
         self.voters.iter().chain(&self.learners).copied()
     }
 
-    /// The number of voters that must agree.
+    /// Returns the number of voters that form a quorum.
     pub fn quorum(&self) -> usize {
         self.voters.len() / 2 + 1
     }
 
-    /// What an entry makes of it; most change nothing.
+    /// Applies an entry to the membership. Entries other than membership changes have no effect.
     pub(crate) fn change(&mut self, entry: &Entry) -> Result<(), StorageError> {
         if entry.get_entry_type() != EntryType::EntryConfChangeV2 {
             return Ok(());

@@ -1,4 +1,5 @@
-//! The stores in memory, with what a crash does to each, for the simulation and tests.
+//! In-memory implementations of the log, state and snapshot stores, for the simulation and tests. Each can
+//! simulate the effects of a crash.
 
 mod log_files;
 
@@ -20,10 +21,10 @@ pub use self::log_files::MemoryLogFiles;
 
 /// Rows in one page of a snapshot.
 const PAGE_ROWS: usize = 64;
-/// Few, so that small states take several steps too.
+/// Number of rows deleted per step. Kept small, so that even small states take several steps.
 const DELETIONS_PER_STEP: usize = 8;
 
-/// A log in memory. Every write is durable at once, unless [`MemoryLog::skip_sync`] was called.
+/// An in-memory log. Every write is immediately durable, unless [`MemoryLog::skip_sync`] was called.
 #[derive(Debug, Default)]
 pub struct MemoryLog {
     inner: Mutex<MemoryLogInner>,
@@ -33,7 +34,7 @@ pub struct MemoryLog {
 struct MemoryLogInner {
     groups: BTreeMap<GroupId, GroupEntries>,
     files: MemoryLogFiles,
-    /// What a crash leaves; `None` if everything is durable.
+    /// The contents that would survive a crash, or `None` if everything is durable.
     durable: Option<BTreeMap<GroupId, GroupEntries>>,
     skip_sync: bool,
     forget_votes: bool,
@@ -42,7 +43,7 @@ struct MemoryLogInner {
     syncs: u64,
 }
 
-/// What a write that fails leaves in the log.
+/// How much of a failed write ends up in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Left {
     Nothing,
@@ -58,21 +59,22 @@ struct GroupEntries {
     founding: Vec<StoreId>,
     removed: bool,
     floor: (u64, u64),
-    /// The file with the last write. The votes count as written with it.
+    /// The number of the file that contains the group's last write. The votes are considered to be stored in
+    /// that file.
     file: u64,
 }
 
-/// An entry as it is on the disk.
+/// An entry as it would be stored on disk.
 #[derive(Debug, Clone)]
 struct Record {
     entry: Entry,
-    /// Whether its checksum would match.
+    /// Whether the record's checksum would match.
     is_whole: bool,
     file: u64,
 }
 
 impl MemoryLog {
-    /// From now on, writes look durable but are not: a deliberate bug.
+    /// Injects a bug: later writes appear durable but are not.
     pub fn skip_sync(&self) {
         self.inner.lock().skip_sync = true;
     }
@@ -85,22 +87,23 @@ impl MemoryLog {
         }
     }
 
-    /// From now on, votes are not written: a deliberate bug.
+    /// Injects a bug: later votes are not written.
     pub fn forget_votes(&self) {
         self.inner.lock().forget_votes = true;
     }
 
-    /// The next write fails, and nothing of it is written.
+    /// Makes the next write fail without writing anything.
     pub fn fail_next(&self, why: &str) {
         self.inner.lock().fail_next = Some((why.to_owned(), Left::Nothing));
     }
 
-    /// The next write fails, although all of it is written.
+    /// Makes the next write report a failure even though all of it is written.
     pub fn fail_after_next(&self, why: &str) {
         self.inner.lock().fail_next = Some((why.to_owned(), Left::All));
     }
 
-    /// The next write fails, and only its entries are written, of groups that [only append](LogWrite::only_appends).
+    /// Makes the next write fail partway: only the entries of groups that [only
+    /// append](LogWrite::only_appends) are written.
     pub fn fail_within_next(&self, why: &str) {
         self.inner.lock().fail_next = Some((why.to_owned(), Left::Appended));
     }
@@ -110,13 +113,14 @@ impl MemoryLog {
         self.inner.lock().full = full;
     }
 
-    /// The groups that have entries.
+    /// Returns the groups that have entries.
     pub fn groups_with_entries(&self) -> Vec<GroupId> {
         let inner = self.inner.lock();
         inner.groups.iter().filter(|(_, log)| !log.entries.is_empty()).map(|(&group, _)| group).collect()
     }
 
-    /// First and last index of a group's entries, and the term of the last. Does not check for damage.
+    /// Returns the first and last index of a group's entries, and the term of the last entry. Does not check
+    /// for damage.
     pub fn ends(&self, group: GroupId) -> Option<(u64, u64, u64)> {
         let inner = self.inner.lock();
         let entries = &inner.groups.get(&group)?.entries;
@@ -138,8 +142,8 @@ impl MemoryLog {
         true
     }
 
-    /// Cuts every group's log before its first damaged entry, as if the rest had never been written: a
-    /// deliberate bug.
+    /// Injects a bug: truncates every group's log before its first damaged entry, as if the rest had never
+    /// been written.
     pub fn cut_damaged(&self) {
         for log in self.inner.lock().groups.values_mut() {
             let damaged = log.entries.iter().find(|(_, record)| !record.is_whole).map(|(&index, _)| index);
@@ -151,12 +155,12 @@ impl MemoryLog {
         }
     }
 
-    /// The files that the log is in.
+    /// Returns the simulated files that contain the log.
     pub fn files(&self) -> MemoryLogFiles {
         self.inner.lock().files.clone()
     }
 
-    /// Replaces the files. What was only in those that are gone is lost.
+    /// Replaces the log's files. Data that was only in files that no longer exist is lost.
     pub fn set_files(&self, files: MemoryLogFiles) {
         let mut inner = self.inner.lock();
         inner.groups.retain(|_, log| {
@@ -170,7 +174,7 @@ impl MemoryLog {
         inner.files = files;
     }
 
-    /// The log as a crash leaves it.
+    /// Returns a copy of the log as it would be after a crash.
     #[must_use]
     pub fn crashed(&self) -> MemoryLog {
         let mut inner = self.inner.lock().clone();
@@ -182,7 +186,7 @@ impl MemoryLog {
         MemoryLog { inner: Mutex::new(inner) }
     }
 
-    /// The number of fsyncs so far.
+    /// Returns the number of fsyncs so far.
     pub fn syncs(&self) -> u64 {
         self.inner.lock().syncs
     }
@@ -303,17 +307,17 @@ fn damaged(index: u64) -> StorageError {
     StorageError::new(format!("entry {index} is not what was written: the log is damaged"))
 }
 
-/// State in memory. A crash keeps it; a test that wants an earlier state, which sled may leave, puts back a
-/// clone.
+/// An in-memory state store. It survives a crash unchanged. To simulate the earlier state that sled may leave
+/// behind, a test restores a clone.
 #[derive(Debug, Clone, Default)]
 pub struct MemoryState {
     groups: BTreeMap<GroupId, (MemoryTable, AppliedRow)>,
     empty: MemoryTable,
     closed: bool,
-    /// Rows that were changed for a state of index 0.
+    /// Number of rows changed by commits with applied index 0, that is, while a state is removed or replaced.
     restored_rows: usize,
     deletes_at_once: bool,
-    /// `None`: a check takes no time.
+    /// The progress of slow checks, or `None` if checks complete immediately.
     checks: Option<Checks>,
 }
 
@@ -324,20 +328,22 @@ struct Checks {
 }
 
 impl MemoryState {
-    /// Rows that one turn may delete or store for states that are removed or replaced (CO-14).
+    /// Maximum number of rows that one turn may delete or store for states that are being removed or replaced
+    /// (CO-14).
     pub const RESTORED_ROWS_MAX: usize = PAGE_ROWS + DELETIONS_PER_STEP;
 
-    /// The number of such rows since the last call.
+    /// Returns the number of rows deleted or stored for removed or replaced states since the last call.
     pub fn take_restored_rows(&mut self) -> usize {
         std::mem::take(&mut self.restored_rows)
     }
 
-    /// From now on, all rows of a group are deleted in one step: a deliberate bug.
+    /// Injects a bug: all rows of a group are deleted in a single step.
     pub fn delete_at_once(&mut self) {
         self.deletes_at_once = true;
     }
 
-    /// Forgets all checks. If `are_slow`, each takes until [`MemoryState::end_check`].
+    /// Forgets all checks. If `are_slow` is true, each later check keeps running until
+    /// [`MemoryState::end_check`] completes it.
     pub fn reset_checks(&mut self, are_slow: bool) {
         self.checks = are_slow.then(Checks::default);
     }
@@ -346,28 +352,29 @@ impl MemoryState {
         self.checks.as_ref().is_some_and(|checks| !checks.running.is_empty())
     }
 
-    /// Ends the check that began first.
+    /// Completes the oldest running check.
     pub fn end_check(&mut self) {
         if let Some(checks) = &mut self.checks {
             checks.ended.extend(checks.running.pop_front());
         }
     }
 
-    /// Marks the state as compared with its hashes by the store, so that the host does not compare it.
+    /// Marks the state as already verified against its hashes by the store, so that the host does not verify
+    /// it.
     #[must_use]
     pub fn closed(mut self) -> Self {
         self.closed = true;
         self
     }
 
-    /// Marks the state as left by a crash: it must be verified.
+    /// Marks the state as left by a crash, so that it must be verified.
     #[must_use]
     pub fn crashed(mut self) -> Self {
         self.closed = false;
         self
     }
 
-    /// Lowers the applied index of every group by up to `entries`, but not the rows: a deliberate bug.
+    /// Injects a bug: lowers the applied index of every group by up to `entries`, without reverting the rows.
     pub fn rewind(&mut self, entries: u64) {
         for (_, applied) in self.groups.values_mut() {
             applied.index -= entries.min(applied.index.saturating_sub(1));
@@ -432,10 +439,10 @@ impl StateStore for MemoryState {
     }
 }
 
-/// Few, so that some wait.
+/// Maximum number of concurrent snapshots. Kept small, so that some snapshots have to wait.
 const TAKING_MAX: usize = 3;
 
-/// Snapshots in memory. Each call of `taken` reads one page of the one that was begun first.
+/// An in-memory snapshot store. Each call to `taken` reads one page of the oldest snapshot in progress.
 #[derive(Debug, Default)]
 pub struct MemorySnapshots {
     sealed: BTreeMap<GroupId, (SnapshotMeta, Vec<Row>)>,
@@ -453,8 +460,8 @@ impl MemorySnapshots {
         self.full = full;
     }
 
-    /// Leaves rows with this prefix out of every snapshot, and gives it the hash of the remaining rows: a
-    /// deliberate bug.
+    /// Injects a bug: omits rows with this prefix from every snapshot, and gives the snapshot the hash of the
+    /// remaining rows.
     pub fn leave_out(&mut self, prefix: &[u8]) {
         self.left_out = Some(prefix.to_vec());
     }
@@ -468,7 +475,7 @@ impl MemorySnapshots {
         self.given_up.retain(|&of| of != group);
     }
 
-    /// Reads a page of the first snapshot, and stores that if it is whole.
+    /// Reads one page of the oldest snapshot in progress, and stores the snapshot if it is now complete.
     fn step(&mut self) -> Result<Option<SnapshotMeta>, StorageError> {
         let Some((mut taking, mut rows)) = self.taking.pop_front() else { return Ok(None) };
         rows.extend(taking.next_page()?);
@@ -481,7 +488,7 @@ impl MemorySnapshots {
             rows.retain(|(key, _)| !key.starts_with(prefix));
             meta.hash = hash_of(&rows);
         }
-        // As with files, a newer one that was installed meanwhile stays.
+        // Keep a newer snapshot that was installed in the meantime, like the file-based store does.
         if self.sealed.get(&taking.group()).is_some_and(|(there, _)| there.index > meta.index) {
             return Err(StorageError::new("a snapshot came after a newer one"));
         }
@@ -489,12 +496,12 @@ impl MemorySnapshots {
         Ok(Some(meta))
     }
 
-    /// The next snapshot cannot be begun.
+    /// Makes the next attempt to start a snapshot fail.
     pub fn fail_next(&mut self, why: &str) {
         self.fail_next = Some(why.to_owned());
     }
 
-    /// The snapshots as a crash leaves them.
+    /// Returns the snapshots as they would be after a crash.
     #[must_use]
     pub fn crashed(mut self) -> Self {
         self.taking.clear();
@@ -512,8 +519,8 @@ fn hash_of(rows: &[Row]) -> StateHash {
     })
 }
 
-/// The stored form: the applied row of `meta`, its `bytes` (u64), then all keys and values. Each of these
-/// follows its length (u32).
+/// Serializes a snapshot as the applied row of `meta`, its `bytes` (u64), and then all keys and values. Each
+/// item is preceded by its length (u32).
 fn stored(meta: &SnapshotMeta, rows: &[Row]) -> Vec<u8> {
     let SnapshotMeta { index, term, hash, bytes, membership } = meta.clone();
     let applied = AppliedRow { index, term, hash, membership }.to_bytes();
@@ -651,7 +658,7 @@ impl SnapshotStore for MemorySnapshots {
     }
 }
 
-/// All rows of a table.
+/// Returns all rows of a table.
 pub fn rows(table: &impl Table) -> Vec<Row> {
     table.page(&[], &[], usize::MAX).unwrap_or_default()
 }

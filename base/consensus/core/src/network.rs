@@ -1,4 +1,4 @@
-//! The host's dealings with other stores and with time: messages, ticks, and which groups sleep or wake.
+//! Handles messages from other stores and ticks, and decides which groups sleep or wake.
 
 use std::collections::BTreeSet;
 
@@ -14,24 +14,24 @@ use crate::replicas::{ELECTION_TICKS, GroupError, Replicas};
 use crate::storage::{GroupId, LogStore, SnapshotStore, StateStore, StorageError};
 use crate::wanted::{LeaderAction, Member, next_step};
 
-/// A store counts as silent after this many ticks without a message. By then more than two of its heartbeats
-/// are missing, and every lease is over.
+/// Number of ticks without a message after which a store counts as unresponsive. By then it has missed more
+/// than two heartbeats, and every lease has expired.
 const SILENT_TICKS: u64 = ELECTION_TICKS as u64 + 1;
-/// Ticks between attempts to change members, and to hand over leadership.
+/// Ticks between attempts to change the membership, and between attempts to transfer leadership.
 const RECONCILE_TICKS: u64 = 2;
 const TRANSFER_TICKS: u64 = 20;
 /// Ticks between checks that idle groups have the preferred leader.
 const PREFERENCE_TICKS: u64 = 100;
 
 impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S, P> {
-    /// Whether the host needs ticks: it does if some group has other members.
+    /// Returns whether the host needs ticks, which is the case if any group has other members.
     pub fn needs_ticks(&self) -> bool {
         !self.peers.is_empty() || !self.awake.is_empty() || !self.unsettled.is_empty()
     }
 
-    /// Ticks until the host does something by itself, at least one; for an idle host that is the next
-    /// heartbeat (CO-5). They may pass at once, all but the last with [`Replicas::pass`], if nothing else comes
-    /// in.
+    /// Returns the number of ticks, at least one, until the host next acts on its own. For an idle host, that
+    /// is the next heartbeat (CO-5). If no input arrives, these ticks may be processed together, using
+    /// [`Replicas::pass`] for all but the last.
     pub fn rest_ticks(&self) -> u64 {
         let rests = self.awake.is_empty()
             && self.unsettled.is_empty()
@@ -42,17 +42,19 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         if rests { self.peers.heartbeat_in(self.ticks).clamp(1, looks) } else { 1 }
     }
 
-    /// Counts ticks in which the host had nothing to do. Call it before taking in what came meanwhile.
+    /// Advances the tick counter over ticks in which the host had nothing to do. Call this before processing
+    /// the input that arrived meanwhile.
     pub fn pass(&mut self, ticks: u64) {
         self.ticks += ticks;
     }
 
-    /// Call this instead of a [tick](Replicas::tick) that is left out. Nothing times out, but the other stores still hear this one in time.
+    /// Call this in place of a [tick](Replicas::tick) that is skipped. No timeouts advance, but the other
+    /// stores still receive this store's heartbeats in time.
     pub fn skip_tick(&mut self) {
         self.peers.hasten_heartbeats();
     }
 
-    /// Something could not be sent to a store; the leaders here need to know.
+    /// Notifies the local leaders that a message could not be sent to `store`.
     pub fn unreachable(&mut self, store: StoreId) {
         for &id in &self.awake {
             if let Some(replica) = self.replicas.get_mut(&id)
@@ -64,7 +66,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         }
     }
 
-    /// Takes in messages from another store, which the caller has authenticated.
+    /// Processes a batch of messages from another store, which the caller has authenticated.
     pub fn receive(&mut self, from: StoreId, batch: PeerBatch, now: Now) -> Result<(), GroupError> {
         match self.peers.heard(from, &batch.heartbeat, self.ticks, now) {
             Heard::AsEver => {}
@@ -117,8 +119,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         }
         let of_leader =
             matches!(kind, MessageType::MsgAppend | MessageType::MsgHeartbeat | MessageType::MsgSnapshot);
-        // A leader sends a commit index only to a replica that has entries. So this heartbeat was sent before
-        // the replica was removed.
+        // A leader sends a commit index only to a replica that has entries. So if there is no local replica,
+        // such a heartbeat was sent before the replica was removed.
         let late = kind == MessageType::MsgHeartbeat && message.commit > 0;
         let vote = matches!(kind, MessageType::MsgRequestVote | MessageType::MsgRequestPreVote);
         if !self.replicas.contains_key(&id) && self.is_starting(id) {
@@ -144,7 +146,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
             return Ok(());
         }
         if kind == MessageType::MsgHeartbeat && message.commit > replica.last_index() {
-            // It was sent before this replica was removed and added again.
+            // The heartbeat was sent before this replica was removed and added again.
             return Ok(());
         }
         let may_lead = self.peers.clock_is_good() && !self.peers.is_leaving();
@@ -152,7 +154,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
             return Ok(());
         }
         if vote && replica.leader() == Some(from) && message.term > replica.node.raft.term {
-            // The leader itself stands for election, so it has given up its leadership.
+            // The leader itself is standing for election, so it must have stepped down.
             replica.leader_is_gone();
         }
         if kind == MessageType::MsgSnapshot {
@@ -174,7 +176,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         self.dirty.insert(id);
         if !is_no_news {
             match kind {
-                // It only shows that the leader is awake, not that there is work.
+                // A heartbeat only shows that the leader is awake, not that there is work.
                 MessageType::MsgHeartbeat => self.stir(id),
                 _ => self.wake(id),
             }
@@ -182,13 +184,13 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         Ok(())
     }
 
-    /// Whether this store may have promised a lease before it restarted. It does not remember, so for a while
-    /// the leader may still hold that lease.
+    /// Returns whether this store may have granted a lease before it restarted. Grants are not persisted, so
+    /// for a while after startup a leader may still hold such a lease.
     fn may_have_promised(&self) -> bool {
         self.options.lease && self.ticks <= ELECTION_TICKS as u64 + 1
     }
 
-    /// Call this once per [`TICK`](crate::TICK).
+    /// Advances time by one tick. Call this once per [`TICK`](crate::TICK).
     pub fn tick(&mut self) -> Result<(), GroupError> {
         self.ticks += 1;
         let fallen = self.peers.fallen_silent(self.ticks, SILENT_TICKS);
@@ -196,7 +198,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
             self.wake_without(store);
         }
         self.peers.set_lagging(self.lags());
-        // CO-12
+        // A host whose clock is off must not lead (CO-12).
         let was_good = std::mem::replace(&mut self.clock_is_good, self.peers.clock_is_good());
         let may_lead = self.clock_is_good && !self.peers.is_leaving();
         for id in self.awake.clone() {
@@ -230,7 +232,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
     fn tick_one(&mut self, id: GroupId, may_lead: bool) -> Result<(), StorageError> {
         let me = self.options.store;
         let may_have_promised = self.may_have_promised();
-        // It could not serve before it has applied its log, and another replica may be further.
+        // A replica that has not applied its log could not serve as the leader yet, and another replica may
+        // be further ahead.
         let may_lead = may_lead && !self.jobs.is_behind(id) && !self.is_starting(id);
         let Some(replica) = self.replicas.get_mut(&id) else {
             self.awake.remove(&id);
@@ -247,7 +250,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         }
         replica.tick(may_lead);
         let preferred = self.wanted.get(&id).and_then(|wanted| wanted.preferred) == Some(me);
-        // A candidate waits: if it stood again, the votes that are on their way to it would not count.
+        // A candidate does not campaign again, because that would invalidate the votes that are in flight to
+        // it.
         let leaderless = replica.leader().is_none() && replica.node.raft.state != StateRole::Candidate;
         let votes = replica.membership().voters.contains(&me) && replica.has_a_say();
         if leaderless && preferred && votes && may_lead && self.ticks.is_multiple_of(3) {
@@ -270,7 +274,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         Ok(())
     }
 
-    /// Moves the groups that this store leads towards the members and the leader they should have.
+    /// Moves the groups that this store leads towards their wanted members and their preferred leader.
     fn reconcile(&mut self) {
         for id in self.unsettled.clone() {
             let Some(replica) = self.replicas.get_mut(&id).filter(|replica| replica.is_raft_leader()) else {
@@ -315,8 +319,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         }
     }
 
-    /// Prepares this store for its stop: it hands over the groups that others can lead, takes on no new ones,
-    /// and tells the others.
+    /// Prepares this store for shutdown. It hands over the groups that other stores can lead, accepts no new
+    /// leaderships, and notifies the other stores.
     pub fn leave(&mut self) {
         self.peers.leave();
         self.hand_over_all();
@@ -335,7 +339,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         }
     }
 
-    /// A voter that could lead the group instead of this store.
+    /// Returns a voter that could take over the group's leadership from this store.
     pub(crate) fn heir(&self, replica: &Replica<M, L>) -> Option<StoreId> {
         let fit = |&&store: &&StoreId| {
             store != self.options.store
@@ -362,7 +366,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
 
     // ---- sleeping and waking ----
 
-    /// The group has work.
+    /// Wakes a group because it has work.
     pub(crate) fn wake(&mut self, id: GroupId) {
         if let Some(replica) = self.replicas.get_mut(&id) {
             replica.busy();
@@ -372,7 +376,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         }
     }
 
-    /// The group gets ticks again, although it has no work.
+    /// Resumes ticks for a group, without marking it as having work.
     fn stir(&mut self, id: GroupId) {
         if let Some(replica) = self.replicas.get_mut(&id) {
             replica.asleep = false;
@@ -383,8 +387,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         }
     }
 
-    /// A store is back. Groups that slept without it may have something for it, and if it restarted, it leads
-    /// nothing any more.
+    /// Wakes the groups that are affected by `store` becoming reachable again. Groups that went to sleep
+    /// without it may have entries for it, and if it restarted, it no longer leads any group.
     fn wake_for(&mut self, store: StoreId, restarted: bool) {
         for (&id, replica) in &mut self.replicas {
             let led_there = replica.leader() == Some(store);
@@ -399,8 +403,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         }
     }
 
-    /// A store has fallen silent. The groups it led need another leader, and groups led here whose quorum is
-    /// gone must be given up.
+    /// Wakes the groups that are affected by `store` becoming unresponsive. The groups that it led need a new
+    /// leader, and this store must step down in groups that have lost their quorum.
     fn wake_without(&mut self, store: StoreId) {
         for (&id, replica) in &mut self.replicas {
             let members = replica.membership();
@@ -415,8 +419,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         }
         for (&id, replica) in &mut self.replicas {
             if replica.leader() == Some(store) {
-                // Also for groups that are awake: another store may have asked for this one's vote already,
-                // and was refused.
+                // Forget the leader even if the group is awake, because another store may already have
+                // requested this replica's vote and been rejected.
                 replica.leader_is_gone();
             } else if !(replica.asleep && replica.is_raft_leader() && replica.membership().contains(store)) {
                 continue;
@@ -426,7 +430,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         }
     }
 
-    /// Makes all other members of all groups the peers.
+    /// Recomputes the set of peers, which consists of the other members of all groups.
     pub(crate) fn members_changed(&mut self) {
         let me = self.options.store;
         let members = self.replicas.values().flat_map(|replica| replica.membership().members());
@@ -436,7 +440,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
     }
 }
 
-/// Whether raft sends this kind of message to other stores. The other kinds are for local use only.
+/// Returns whether raft sends this kind of message to other stores. The other kinds are for local use only.
 fn may_come_in(kind: MessageType) -> bool {
     matches!(
         kind,

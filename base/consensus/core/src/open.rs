@@ -1,4 +1,4 @@
-//! Opens groups: turns what the stores hold into a running replica.
+//! Opens groups: builds a running replica from the contents of the log, state and snapshot stores.
 
 use std::sync::Arc;
 
@@ -20,15 +20,15 @@ use crate::storage::{
     StateStore, StorageError,
 };
 
-/// Entries that are read at a start to estimate the size of the log.
+/// Number of entries that are sampled at startup to estimate the size of a log.
 const SAMPLES: u64 = 4;
-/// Bytes of an entry besides its data.
+/// Approximate size of an entry, excluding its data.
 const ENTRY_BYTES: u64 = 64;
-/// Index and term at which a founded group begins, as if its genesis were a snapshot. A store that joins
-/// later lacks it, and so gets a snapshot that has the members in it.
+/// The index and term at which a newly founded group begins, as if its genesis were a snapshot. A store that
+/// joins later lacks this position, and so receives a snapshot, which includes the membership.
 pub(crate) const FOUNDED: (u64, u64) = (1, 1);
 
-/// What is durable of a group.
+/// The durable data of a group: its log and its snapshot.
 struct Truth {
     log_state: LogState,
     snapshot: Option<SnapshotMeta>,
@@ -36,7 +36,7 @@ struct Truth {
     before: (u64, u64),
 }
 
-/// Whether the log holds another history than the one that led to the snapshot of this index and term.
+/// Returns whether the log diverges from the history that led to the snapshot with this index and term.
 pub(crate) fn is_other_history(
     log: &impl LogStore,
     id: GroupId,
@@ -54,8 +54,8 @@ pub(crate) fn is_other_history(
 }
 
 impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S, P> {
-    /// Opens a group that the log knows. A replica that was removed stays closed. `is_restored`: its rows were stored or compared
-    /// a moment ago, and need no verification.
+    /// Opens a group that exists in the log. A replica that was removed stays closed. If `is_restored` is
+    /// true, the group's rows were just restored or verified, and are not verified again.
     pub(crate) fn open_group(&mut self, id: GroupId, is_restored: bool) -> Result<(), StorageError> {
         let Some(machine) = (self.machine_of)(id) else {
             return Err(StorageError::new(format!("{id} does not belong in this kind of store")));
@@ -69,14 +69,15 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         self.insert(replica)
     }
 
-    /// About how many bytes the snapshot and the log of a group have. Fails if they do not fit together.
+    /// Returns the approximate total size of a group's snapshot and log. Fails if the two are inconsistent.
     pub(crate) fn stored_bytes(&mut self, id: GroupId) -> Result<u64, StorageError> {
         let Some(log_state) = self.log.load(id)?.filter(|log| !log.removed) else { return Ok(0) };
         let Truth { log_state, snapshot, before } = self.truth(id, log_state)?;
         Ok(snapshot.map_or(0, |meta| meta.bytes) + self.estimate(id, before.0 + 1, log_state.last)?)
     }
 
-    /// The steps that give a group a state which its log continues. `None` if it has one, or needs no rows for it.
+    /// Returns the steps that rebuild a group's state so that its log continues from it. Returns `None` if
+    /// the state is already usable, or if opening the group involves no stored rows.
     pub(crate) fn needed_rebuild(&mut self, id: GroupId) -> Result<Option<Restoring>, StorageError> {
         let Some(log_state) = self.log.load(id)?.filter(|log| !log.removed) else { return Ok(None) };
         let Truth { log_state, snapshot, before } = self.truth(id, log_state)?;
@@ -88,7 +89,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         Ok(Some(Restoring::new(snapshot)))
     }
 
-    /// Checks that a group's log continues its snapshot.
+    /// Loads a group's snapshot metadata, and checks that its log continues from the snapshot.
     fn truth(&mut self, id: GroupId, mut log_state: LogState) -> Result<Truth, StorageError> {
         let snapshot = self.snapshots.latest(id)?;
         let before = match &snapshot {
@@ -104,7 +105,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         }
         self.drop_other_history(id, &mut log_state, before)?;
         if snapshot.is_some() && log_state.first <= before.0.min(log_state.last) {
-            // These may have been held for readers. The first turn removes them.
+            // The entries that the snapshot covers may have been held for readers. The first turn removes
+            // them.
             self.held.hold(id, Start { index: before.0, term: Some(before.1) }, 0);
         }
         log_state.last = log_state.last.max(before.0);
@@ -114,7 +116,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
                 log_state.hard.commit, log_state.last
             )));
         }
-        // The entries that a snapshot covers were committed, and the log behind it may be empty.
+        // The entries that a snapshot covers were committed, and the log after the snapshot may be empty.
         log_state.hard.commit = log_state.hard.commit.max(before.0);
         log_state.hard.term = log_state.hard.term.max(before.1);
         Ok(Truth { log_state, snapshot, before })
@@ -129,7 +131,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
     ) -> Result<Replica<M, L>, StorageError> {
         let Truth { mut log_state, snapshot, before } = self.truth(id, log_state)?;
         let usable = if log_state.last == 0 {
-            // The replica waits for its first snapshot. Any state here is left from an earlier membership.
+            // The replica is waiting for its first snapshot. Any stored state is left over from an earlier
+            // membership.
             self.discard(id);
             Some(AppliedRow::default())
         } else {
@@ -174,14 +177,14 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         Ok(replica)
     }
 
-    /// About how many bytes the entries from `first` to `last` have together.
+    /// Estimates the total size of the entries from `first` to `last`.
     fn estimate(&self, id: GroupId, first: u64, last: u64) -> Result<u64, StorageError> {
         let count = (last + 1).saturating_sub(first);
         let stride = count.div_ceil(SAMPLES).max(1);
         let mut bytes = 0;
         let mut samples = 0;
         for n in 0..count / stride {
-            // The offset changes, so that the samples of entries of alternating kinds are not all of one
+            // Vary the offset, so that when entries alternate in kind, the samples are not all of the same
             // kind.
             let at = first + n * stride + n % stride;
             for entry in self.log.entries(id, at, at + 1, u64::MAX)? {
@@ -192,8 +195,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         Ok(bytes / samples.max(1) * count)
     }
 
-    /// Empties a log that did not lead to the snapshot. That happens when a snapshot of another store was
-    /// installed, and a crash came before the log was restarted behind it.
+    /// Empties a log that diverges from the snapshot. This happens if another store's snapshot was installed,
+    /// and the process crashed before the log was restarted after that snapshot.
     fn drop_other_history(
         &mut self,
         id: GroupId,
@@ -216,7 +219,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         Ok(())
     }
 
-    /// The applied row of the stored state, if the log can continue from that state.
+    /// Returns the applied row of the stored state, if the log can continue from that state.
     fn usable_state(
         &self,
         id: GroupId,
@@ -226,12 +229,12 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
     ) -> Result<Option<AppliedRow>, StorageError> {
         let Some(applied) = self.state.applied(id)? else { return Ok(None) };
         if applied.index > log_state.last {
-            // The state is left from an earlier replica, because sled has lost its removal. The new replica
-            // cannot vote until its log reaches `floor`, so nothing is missing.
+            // The state is left over from an earlier replica, because sled lost the record of its removal.
+            // The new replica cannot vote until its log reaches `floor`, so nothing has been lost.
             if (applied.term, applied.index) <= log_state.floor {
                 return Ok(None);
             }
-            // Rows are applied only after their entries are durable, so the log has lost some.
+            // Entries are applied only after they are durable, so the log must have lost entries.
             return Err(StorageError::damaged(format!(
                 "the state is at index {} but the log ends at {}: the log is missing or cut",
                 applied.index, log_state.last
@@ -244,8 +247,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
             return Ok(Some(applied));
         }
         let mut hash = StateHash::default();
-        // A failed read does not mean that the rows are wrong, so it is no reason to rebuild them: the store
-        // finds the cause.
+        // Propagate a read error instead of rebuilding, because it does not mean that the rows are wrong. The
+        // state store determines the cause.
         scan(self.state.table(id), &[], &[], |key, value| {
             hash.insert(key, value);
             Ok(true)
@@ -253,8 +256,9 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         Ok((hash == applied.hash).then_some(applied))
     }
 
-    /// Rebuilds the state from what is durable: the snapshot, or the genesis of a founded group, or nothing. All steps are
-    /// made at once: the host does not serve yet, or the group has no rows.
+    /// Rebuilds the state from durable data: from the snapshot, from the genesis of a founded group, or as an
+    /// empty state. All steps run immediately, which is acceptable because either the host is not serving yet
+    /// or the group has no rows.
     fn rebuild(
         &mut self,
         id: GroupId,
@@ -280,7 +284,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         Ok(applied)
     }
 
-    /// Raft has replaced its log by a snapshot; the state is the snapshot's already.
+    /// Updates a replica after raft has replaced its log with a snapshot. The state must already have been
+    /// restored from that snapshot.
     pub(crate) fn restored(&mut self, id: GroupId, (index, term): (u64, u64)) -> Result<(), StorageError> {
         let Some(replica) = self.replicas.get_mut(&id) else { return Ok(()) };
         let applied = replica.restored.take().filter(|row| (row.index, row.term) == (index, term));
@@ -295,7 +300,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         Ok(())
     }
 
-    /// Writes the beginning of several groups with one write of the log.
+    /// Writes the founding records of several groups in one log write.
     pub(crate) fn write_founding(&mut self, groups: &[(GroupId, Vec<StoreId>)]) -> Result<(), StorageError> {
         let (commit, term) = FOUNDED;
         let hard = HardState { term, commit, ..HardState::default() };
@@ -308,14 +313,14 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         self.log.write(groups.iter().map(write).collect())
     }
 
-    /// Opens a replica that waits for its first snapshot, because another store leads the group and says that
-    /// this one is a member. Returns false if this kind of store has no such groups. What an earlier replica
-    /// promised before it was removed still holds.
+    /// Opens a replica that waits for its first snapshot, because the group's leader on another store treats
+    /// this store as a member. Returns false if this kind of store does not host such groups. The promises
+    /// that an earlier replica made before it was removed still hold.
     pub(crate) fn open_waiting(&mut self, id: GroupId) -> Result<bool, StorageError> {
         let Some(machine) = (self.machine_of)(id) else { return Ok(false) };
         self.state.check(id)?;
         if !self.state.is_checked(id) {
-            // The leader repeats its message.
+            // Ignore the message for now. The leader will resend it.
             return Ok(false);
         }
         let LogState { hard, floor, .. } = self.log.load(id)?.unwrap_or_default();

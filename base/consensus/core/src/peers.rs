@@ -145,8 +145,9 @@ impl Peers {
         self.peers.iter().filter(|(_, peer)| peer.silent).map(|(&store, _)| store)
     }
 
-    /// Whether a store can be counted on: messages pass in both directions, and it is not starting, lagging or about to stop. A leader
-    /// accepts no writes while it hands a group over, so it must not try that with a store that does not hear it.
+    /// Whether a store can be counted on: messages pass in both directions, and it is not starting, lagging
+    /// or about to stop. A leader accepts no writes while it hands a group over, so it must not try that with
+    /// a store that does not hear it.
     pub(crate) fn is_staying(&self, store: StoreId) -> bool {
         self.peers.get(&store).is_none_or(|peer| !peer.silent && !peer.deaf && !peer.leaving)
     }
@@ -156,7 +157,8 @@ impl Peers {
         self.leaving = true;
     }
 
-    /// While groups start, heartbeats say what they say before a stop, so that no store hands a group over to this one.
+    /// While groups start, heartbeats say what they say before a stop, so that no store hands a group over to
+    /// this one.
     pub(crate) fn set_starting(&mut self, starting: bool) {
         self.starting = starting;
     }

@@ -80,8 +80,8 @@ impl<R> Reads<R> {
         self.waiting.len()
     }
 
-    /// Asks for the confirmations that a read needs, first those of `groups`, and runs it once none is missing.
-    /// Returns it if it waits for nothing.
+    /// Asks for the confirmations that a read needs, first those of `groups`, and runs it once none is
+    /// missing. Returns it if it waits for nothing.
     pub fn go_on(
         &mut self,
         waiting: Waiting<R>,

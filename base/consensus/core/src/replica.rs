@@ -246,7 +246,8 @@ impl<M: Machine, L: LogStore> Replica<M, L> {
             && self.snapshot.as_ref().is_none_or(|meta| meta.index < self.applied.index)
     }
 
-    /// A new snapshot of at most this size gives back more space than it takes: that of the last one, and of the log.
+    /// A new snapshot of at most this size gives back more space than it takes: that of the last one, and of
+    /// the log.
     pub(crate) fn freeing_bytes(&self) -> u64 {
         self.snapshot.as_ref().map_or(0, |meta| meta.bytes) + self.log_bytes / 2
     }
@@ -300,9 +301,10 @@ impl<M: Machine, L: LogStore> Replica<M, L> {
         self.set_timeout();
     }
 
-    /// Whether a request for a pre-vote shows only that its sender does not hear the leader that this replica follows: it knows of no
-    /// later term or entry. If that woke this follower while its leader sleeps, it would miss the heartbeats and depose the leader.
-    /// A leader that is gone is noticed by the silence of its store.
+    /// Whether a request for a pre-vote shows only that its sender does not hear the leader that this replica
+    /// follows: it knows of no later term or entry. If that woke this follower while its leader sleeps, it
+    /// would miss the heartbeats and depose the leader. A leader that is gone is noticed by the silence of
+    /// its store.
     pub(crate) fn is_cut_off_candidate(&self, request: &eraftpb::Message) -> bool {
         let raft = &self.node.raft;
         self.leader().is_some_and(|leader| leader != self.me && leader.0 != request.from)
@@ -377,7 +379,8 @@ impl<M: Machine, L: LogStore> Replica<M, L> {
         Some((self.node.raft.term, last, self.applied.hash))
     }
 
-    /// Whether this follower will sleep once it has applied what is committed. Its leader sends no heartbeats meanwhile.
+    /// Whether this follower will sleep once it has applied what is committed. Its leader sends no heartbeats
+    /// meanwhile.
     pub(crate) fn is_falling_asleep(&self) -> bool {
         let raft = &self.node.raft;
         let last = self.last_index();

@@ -213,8 +213,8 @@ pub struct Replicas<M: Machine, L: LogStore, S: StateStore, P> {
     pub(crate) wanted: BTreeMap<GroupId, Wanted>,
     pub(crate) peers: Peers,
     pub(crate) transfers: Transfers,
-    /// Groups that need a new snapshot, usually because their log has outgrown the last one. First come, first
-    /// served: the log of all groups is freed from its beginning.
+    /// Groups that need a new snapshot, usually because their log has outgrown the last one. First come,
+    /// first served: the log of all groups is freed from its beginning.
     pub(crate) outgrown: Queue,
     /// Groups whose state is being replaced by that of a snapshot.
     pub(crate) restoring: BTreeMap<GroupId, Restore>,
@@ -255,8 +255,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P> fmt::Debug for Replicas<M, L, S,
 }
 
 impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S, P> {
-    /// Opens the groups in the log whose rows are checked, with that state or a rebuilt one (CO-4). The first turns start the
-    /// others, and apply the entries that the states lack.
+    /// Opens the groups in the log whose rows are checked, with that state or a rebuilt one (CO-4). The first
+    /// turns start the others, and apply the entries that the states lack.
     ///
     /// `machine_of` returns the machine of a group, or `None` if this host takes no part in such groups.
     pub fn open(

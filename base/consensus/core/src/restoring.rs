@@ -1,7 +1,8 @@
-//! Replaces or deletes the state of a group, a step per turn, so that the other groups of the store go on (CO-14).
+//! Replaces or deletes the state of a group, a step per turn, so that the other groups of the store go on
+//! (CO-14).
 //!
-//! Every step stores an applied row of index 0, and only the last one that of the snapshot. No log continues a state of index 0, so after a
-//! crash the work begins again.
+//! Every step stores an applied row of index 0, and only the last one that of the snapshot. No log continues
+//! a state of index 0, so after a crash the work begins again.
 
 use eggs_machine::hash::StateHash;
 use eggs_machine::table::after;
@@ -28,7 +29,8 @@ pub(crate) struct Restoring {
 pub(crate) struct Restore {
     /// `None` until the first step.
     restoring: Option<Restoring>,
-    /// The message that announced the leader's snapshot, for raft. Without one, the replica is opened again from its own.
+    /// The message that announced the leader's snapshot, for raft. Without one, the replica is opened again
+    /// from its own.
     announcement: Option<eraftpb::Message>,
 }
 
@@ -126,7 +128,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         Ok(())
     }
 
-    /// Begins to delete the rows of a group that was removed here, or that waits for its first snapshot. Nothing reads them meanwhile.
+    /// Begins to delete the rows of a group that was removed here, or that waits for its first snapshot.
+    /// Nothing reads them meanwhile.
     pub(crate) fn discard(&mut self, id: GroupId) {
         self.discarding.entry(id).or_insert_with(|| Restoring::new(None));
     }
@@ -142,8 +145,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         Ok(())
     }
 
-    /// Rebuilds a state that differs from the leader's, from snapshot and log. If the result differs again, this build and the leader's do
-    /// not agree, and the host stops.
+    /// Rebuilds a state that differs from the leader's, from snapshot and log. If the result differs again,
+    /// this build and the leader's do not agree, and the host stops.
     pub(crate) fn heal(&mut self, id: GroupId) -> Result<(), StorageError> {
         let Some(replica) = self.replicas.get_mut(&id) else { return Ok(()) };
         let index = std::mem::take(&mut replica.applied.index);

@@ -1,7 +1,8 @@
 //! Answers `ReadLog` for a snapshot: the rows of the durable one, a part at a time.
 //!
-//! The store keeps nothing for a reader. The position in a reply says where the next part begins, and its tag shows whether it is of the
-//! snapshot that this store has now. So no request makes the store read at an offset that it has not given out.
+//! The store keeps nothing for a reader. The position in a reply says where the next part begins, and its tag
+//! shows whether it is of the snapshot that this store has now. So no request makes the store read at an
+//! offset that it has not given out.
 
 use std::time::Duration;
 
@@ -16,7 +17,8 @@ use crate::storage::{GroupId, LogStore, SnapshotMeta, SnapshotStore, StateStore,
 
 /// After a snapshot has failed, readers cause another try at most this often.
 const RETRY_AFTER: Duration = Duration::from_secs(60);
-/// A part with this many bytes ends with its page. Other requests wait while it is read, which takes about a millisecond.
+/// A part with this many bytes ends with its page. Other requests wait while it is read, which takes about a
+/// millisecond.
 const PART_BYTES: usize = 256 << 10;
 /// Bytes of a row in a reply besides its key and value, at most.
 const ROW_BYTES: usize = 16;
@@ -71,7 +73,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
             // No snapshot can have an entry that is not applied.
             Ok(None) if cursor.index_min > replica.applied.index => return Ok(None),
             Ok(None) => {}
-            // The state has all that the file had. If the host stopped, the same reader would stop it again after each start.
+            // The state has all that the file had. If the host stopped, the same reader would stop it again
+            // after each start.
             Err(error) if error.is_damage() => {
                 replica.is_snapshot_damaged = true;
                 self.snapshot_failed = Some(GroupError { group: id, error });

@@ -1,4 +1,5 @@
-//! The host's work on snapshots, which their store does elsewhere: it takes those of its own groups, and installs those of other stores.
+//! The host's work on snapshots, which their store does elsewhere: it takes those of its own groups, and
+//! installs those of other stores.
 
 use eggs_machine::Machine;
 use raft::Storage;

@@ -1,18 +1,21 @@
-//! Decides when a store's disk is full, how much ballast the store holds, and what it frees in which order (CO-13, ADR 0039).
+//! Decides when a store's disk is full, how much ballast the store holds, and what it frees in which order
+//! (CO-13, ADR 0039).
 //!
-//! Every way to free space needs space first. So a store owns that space, as a file that it removes when the disk is full.
+//! Every way to free space needs space first. So a store owns that space, as a file that it removes when the
+//! disk is full.
 
-/// A store adds data only while this much is free besides its ballast, because some writes are always on their way. All other
-/// amounts follow from this one.
+/// A store adds data only while this much is free besides its ballast, because some writes are always on
+/// their way. All other amounts follow from this one.
 const SPARE_BYTES: u64 = 64 << 20;
-/// The ballast is a quarter of what is spare and stored, for the log of removals and for new snapshots, but at most this much.
+/// The ballast is a quarter of what is spare and stored, for the log of removals and for new snapshots, but
+/// at most this much.
 const BALLAST_BYTES_MAX: u64 = 2 << 30;
 /// The state's file is replaced when it is this many times as long as the keys and values in it.
 pub const STATE_FACTOR: u64 = 8;
 /// A new file is up to this many times as long as they are.
 pub const COPY_FACTOR: u64 = 4;
-/// Freeing goes on for this many looks after the disk was tight. Snapshots and the log make room before the copy of the
-/// state is due, and that copy frees the most.
+/// Freeing goes on for this many looks after the disk was tight. Snapshots and the log make room before the
+/// copy of the state is due, and that copy frees the most.
 const LOOKS_AFTER_TIGHT: u8 = 10;
 
 /// A store's file system, in bytes.
@@ -41,17 +44,20 @@ impl Disk {
         BALLAST_BYTES_MAX.min((self.spare() + self.stored) / 4 / self.last_bytes() * self.last_bytes())
     }
 
-    /// Whether the store must do without ballast, and refuse what adds data. It takes a little more room to end that.
+    /// Whether the store must do without ballast, and refuse what adds data. It takes a little more room to
+    /// end that.
     pub fn is_full(self, was_full: bool) -> bool {
         self.free < self.ballast() + self.spare() + if was_full { self.last_bytes() } else { 0 }
     }
 
-    /// Whether the store frees all it can. This begins before the disk is full, because it may be full for another store on it.
+    /// Whether the store frees all it can. This begins before the disk is full, because it may be full for
+    /// another store on it.
     pub fn is_tight(self) -> bool {
         self.free < self.ballast() + 2 * self.spare()
     }
 
-    /// Whether `bytes` of state or snapshots may be written. They leave half of the ballast's space to what `frees` space.
+    /// Whether `bytes` of state or snapshots may be written. They leave half of the ballast's space to what
+    /// `frees` space.
     pub fn has_room(self, bytes: u64, frees: bool) -> bool {
         self.free >= bytes.saturating_add(if frees { self.last_bytes() } else { self.ballast() / 2 })
     }
@@ -108,8 +114,8 @@ impl Freeing {
         (self.rewritten_at, self.copied_at) = (None, None);
     }
 
-    /// The next step, once the log is not being rewritten. `log` and `state` are the bytes of their files. Snapshots make the log
-    /// unneeded, and both show how much of the state is needed.
+    /// The next step, once the log is not being rewritten. `log` and `state` are the bytes of their files.
+    /// Snapshots make the log unneeded, and both show how much of the state is needed.
     pub fn next(&mut self, disk: Disk, needs: Needs, log: u64, state: u64) -> Option<Remedy> {
         if needs.is_taking_snapshots {
             return None;

@@ -1,7 +1,8 @@
 //! Brings the groups of a store into service, a few at a time, and those first that callers wait for (CO-18).
 //!
-//! The state store checks the rows of a group. If they are wrong or too old, they are rebuilt from the snapshot. Then the replica is
-//! opened, and applies its log. Until it is opened, it has no part in its group.
+//! The state store checks the rows of a group. If they are wrong or too old, they are rebuilt from the
+//! snapshot. Then the replica is opened, and applies its log. Until it is opened, it has no part in its
+//! group.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -11,7 +12,8 @@ use crate::replicas::{GroupError, Replicas};
 use crate::restoring::Restoring;
 use crate::storage::{GroupId, LogStore, SnapshotStore, StateStore, StorageError};
 
-/// Groups begin while those under way have fewer bytes of snapshots and logs than this, so small ones do not wait for each other.
+/// Groups begin while those under way have fewer bytes of snapshots and logs than this, so small ones do not
+/// wait for each other.
 const SMALL_BYTES: u64 = 16 << 20;
 /// Wanted groups begin until this many times the usual number are under way.
 const WANTED_FACTOR: usize = 2;

@@ -94,8 +94,8 @@ pub struct LogWrite {
 }
 
 impl LogWrite {
-    /// Whether the entries only extend a log that ends at index `last` and has a hard state of `term`. That log is valid with them,
-    /// also without the rest of the write.
+    /// Whether the entries only extend a log that ends at index `last` and has a hard state of `term`. That
+    /// log is valid with them, also without the rest of the write.
     pub fn only_appends(&self, last: u64, term: u64) -> bool {
         self.change.is_none() && self.entries.iter().all(|entry| entry.index > last && entry.term <= term)
     }
@@ -141,8 +141,8 @@ pub trait LogStore: Send + Sync + 'static {
         self.entries(group, low, high, max_bytes)
     }
 
-    /// Writes everything with one fsync. It is durable when this returns. A crash or a failure leaves all of it, or nothing but the
-    /// entries of some writes that [only append](LogWrite::only_appends).
+    /// Writes everything with one fsync. It is durable when this returns. A crash or a failure leaves all of
+    /// it, or nothing but the entries of some writes that [only append](LogWrite::only_appends).
     fn write(&self, writes: Vec<LogWrite>) -> Result<(), StorageError>;
 
     /// Entries below `first` are no longer needed. Their removal need not be durable.
@@ -251,8 +251,9 @@ pub trait SnapshotStore {
     /// Whether another snapshot can be begun while others are being taken.
     fn takes_more(&self) -> bool;
 
-    /// Begins to store a snapshot, in place of an unfinished one of its group. Once it is durable, it replaces the one before. With up to
-    /// `freeing_bytes` of keys and values it frees space, so it is worth taking even on a full disk.
+    /// Begins to store a snapshot, in place of an unfinished one of its group. Once it is durable, it
+    /// replaces the one before. With up to `freeing_bytes` of keys and values it frees space, so it is worth
+    /// taking even on a full disk.
     fn take(&mut self, taking: Taking, freeing_bytes: u64) -> Result<(), StorageError>;
 
     /// Makes the snapshot of a group fail, unless it is in place already.

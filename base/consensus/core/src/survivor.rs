@@ -1,8 +1,9 @@
-//! What one store has of a group that has lost its majority for good, and how the group continues with that alone.
+//! What one store has of a group that has lost its majority for good, and how the group continues with that
+//! alone.
 //!
-//! The group itself cannot decide it: the others might only be out of reach. So an operator decides, while the store is stopped.
-//! Its log gets entries that remove the lost members, and everything in it counts as decided. Entries that only the lost members
-//! had are gone.
+//! The group itself cannot decide it: the others might only be out of reach. So an operator decides, while
+//! the store is stopped. Its log gets entries that remove the lost members, and everything in it counts as
+//! decided. Entries that only the lost members had are gone.
 
 use std::collections::BTreeSet;
 
@@ -128,8 +129,9 @@ impl Survivor {
     }
 }
 
-/// Lets each of these groups continue without its lost members if `me` has the only copy that is left ([`Fate::Alone`]): all of
-/// them or none, durably. The first command of each is the one that `command` returns.
+/// Lets each of these groups continue without its lost members if `me` has the only copy that is left
+/// ([`Fate::Alone`]): all of them or none, durably. The first command of each is the one that `command`
+/// returns.
 ///
 /// The lost stores must never be started again with what they had, because they would go on as the old group.
 ///

@@ -26,8 +26,9 @@ impl Ticks {
         self.next
     }
 
-    /// Takes the number of ticks that may pass at once ([`Replicas::rest_ticks`](crate::Replicas::rest_ticks)). An
-    /// idle period that has begun continues, unless that is one.
+    /// Takes the number of ticks that may pass at once
+    /// ([`Replicas::rest_ticks`](crate::Replicas::rest_ticks)). An idle period that has begun continues,
+    /// unless that is one.
     pub fn plan(&mut self, ticks: u64) {
         match (self.left, ticks) {
             (1, 2..) => {
@@ -44,9 +45,9 @@ impl Ticks {
     }
 
     /// Returns the ticks that have passed in an idle period. Pass them to the host
-    /// ([`Replicas::pass`](crate::Replicas::pass)) before anything that came in meanwhile, because that is newer.
-    /// Otherwise a store that just spoke would seem silent, and a leader's lease would end too early. The
-    /// last tick is left to [`Replicas::tick`](crate::Replicas::tick).
+    /// ([`Replicas::pass`](crate::Replicas::pass)) before anything that came in meanwhile, because that is
+    /// newer. Otherwise a store that just spoke would seem silent, and a leader's lease would end too early.
+    /// The last tick is left to [`Replicas::tick`](crate::Replicas::tick).
     pub fn gone_by(&mut self, now: Duration) -> u64 {
         let left = self.next.saturating_sub(now).as_nanos().div_ceil(TICK.as_nanos());
         let left = u64::try_from(left).unwrap_or(u64::MAX).clamp(1, self.left);

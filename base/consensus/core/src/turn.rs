@@ -41,7 +41,8 @@ impl BegunTurn {
         !self.writes.is_empty()
     }
 
-    /// Writes the log of the replicas ahead of [`Replicas::end_turn`], which reports a failure. They can be read meanwhile.
+    /// Writes the log of the replicas ahead of [`Replicas::end_turn`], which reports a failure. They can be
+    /// read meanwhile.
     pub fn write(&mut self, log: &impl LogStore) {
         self.written.get_or_insert_with(|| write_log(log, std::mem::take(&mut self.writes)));
     }

@@ -1,4 +1,4 @@
-//! Brings a group from the members it has to those it should have, one change at a time.
+//! Moves a group from its current membership to the wanted membership, one change at a time.
 
 use eggs_proto::StoreId;
 use eggs_proto::limits::MEMBERS_MAX;
@@ -9,16 +9,17 @@ use crate::membership::Membership;
 /// The members that a group should have, as the registry decided.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Wanted {
-    /// Empty if nothing was decided: then all members stay.
+    /// The stores that should be voters. Empty if the registry has made no decision, in which case all
+    /// members stay.
     pub voters: Vec<StoreId>,
-    /// The store that should lead while it can.
+    /// The store that should be the leader whenever it is able to lead.
     pub preferred: Option<StoreId>,
-    /// The members that a leader last reported to the registry. A store that is not among them, and knows of
-    /// nothing later, was removed.
+    /// The membership that a leader last reported to the registry. A store that is missing from it, and has
+    /// not seen a later membership, has been removed from the group.
     pub known: Membership,
 }
 
-/// A change of the members.
+/// A single membership change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Change {
     AddLearner(StoreId),
@@ -27,7 +28,7 @@ pub(crate) enum Change {
 }
 
 impl Change {
-    /// As raft writes it into the log.
+    /// Converts the change to the form that raft writes to the log.
     pub(crate) fn to_conf(self) -> ConfChangeV2 {
         let (kind, store) = match self {
             Change::AddLearner(store) => (ConfChangeType::AddLearnerNode, store),
@@ -40,34 +41,34 @@ impl Change {
     }
 }
 
-/// The next step of a leader.
+/// The next action that a leader takes to reach the wanted membership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LeaderAction {
     Change(Change),
     Transfer(StoreId),
-    /// Something else has to happen first.
+    /// No action is possible yet, for example because a learner is still catching up.
     Wait,
-    /// The group is as it should be, or nothing can be done about it.
+    /// The group is in the wanted state, or the leader cannot bring it any closer.
     Done,
 }
 
 /// The condition of a member, as its leader sees it.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Member {
-    /// Has nearly all of the log.
+    /// Whether the member has nearly all of the log.
     pub caught_up: bool,
-    /// It hears the leader, is heard, and is not about to stop.
+    /// Whether the member can communicate with the leader in both directions and is not about to stop.
     pub alive: bool,
-    /// Its clock is good enough to lead.
+    /// Whether the member's clock is accurate enough for it to lead.
     pub on_time: bool,
-    /// A learner whose store is alive but that has not answered for long. The store no longer has the replica
-    /// that the leader counts on, because it acted on old news of a removal. Removing the learner and adding
-    /// it again gives the store a new replica.
+    /// Whether the member is a learner that has not replied for a long time although its store is alive. The
+    /// store no longer has the replica that the leader expects, because it acted on a stale notice of
+    /// removal. Removing the learner and adding it again gives the store a new replica.
     pub lost: bool,
 }
 
-/// The next step of the leader `me`. Members are added before others are removed, and no step leaves a group
-/// whose live and caught-up voters are not a quorum.
+/// Returns the next action for the leader `me`. Members are added before others are removed, and every step
+/// leaves the group with a quorum of live, caught-up voters.
 pub(crate) fn next_step(
     me: StoreId,
     membership: &Membership,
@@ -109,7 +110,7 @@ pub(crate) fn next_step(
         let other = preferred.or_else(|| wanted.voters.iter().copied().find(lead));
         return other.map_or(LeaderAction::Wait, LeaderAction::Transfer);
     }
-    // The dead go first: they are no help any more.
+    // Remove dead or lagging voters first, because they do not help to form a quorum.
     let mut surplus: Vec<StoreId> =
         membership.voters.iter().copied().filter(|store| !wanted.voters.contains(store)).collect();
     surplus.sort_by_key(|&store| fit(store));
@@ -189,11 +190,11 @@ mod tests {
 
     #[test]
     fn a_live_quorum_is_never_given_up() {
-        // Two of three are dead: adding 4 would make it two of four.
+        // Two of three voters are dead. Promoting store 4 would give only two live voters out of four.
         assert_eq!(step(&membership(&[1, 2, 3], &[4]), &[1, 2, 4], 0, &[2, 3], &[]), LeaderAction::Wait);
-        // Removing 2 would leave 1 and the dead 3.
+        // Removing store 2 would leave only store 1 and the dead store 3.
         assert_eq!(step(&membership(&[1, 2, 3], &[]), &[1, 3], 0, &[3], &[]), LeaderAction::Wait);
-        // The dead one goes first, then the other can.
+        // The dead voter is removed first. After that, the live surplus voter can be removed too.
         assert_eq!(
             step(&membership(&[1, 2, 3], &[]), &[1], 0, &[3], &[]),
             LeaderAction::Change(Change::Remove(StoreId(3)))
@@ -216,8 +217,8 @@ mod tests {
         assert_eq!(step(&three, &[], 2, &[], &[]), LeaderAction::Done);
     }
 
-    /// From every membership to every wanted set of live stores, with every set of dead ones that leaves a
-    /// quorum: the steps lead there, and each of them keeps a live quorum.
+    /// Tries every initial membership, every wanted set of live stores, and every set of dead stores that
+    /// leaves a quorum. The steps must reach the wanted set, and each step must keep a live quorum.
     #[test]
     fn it_always_gets_there() {
         let sets = |sizes: std::ops::RangeInclusive<usize>| {

@@ -1,5 +1,5 @@
-//! What every group needs besides its machine: sessions for exactly-once commands, and a clock that never
-//! goes back. Both are rows of the group's own table, so snapshots include them.
+//! Sessions for exactly-once commands and a monotonic clock, which every group needs in addition to its
+//! machine. Both are stored as rows of the group's own table, so snapshots include them.
 
 use bytes::Bytes;
 use eggs_proto::limits::SESSION_TTL;
@@ -13,9 +13,9 @@ const CLOCK: &[u8] = &[RESERVED, b'T'];
 const SWEEP: &[u8] = &[RESERVED, b'W'];
 const SESSIONS: &[u8] = &[RESERVED, b'C'];
 
-/// Sessions checked for age whenever a new one begins.
+/// Number of sessions that are checked for expiry whenever a new session begins.
 const SWEEP_ROWS: usize = 4;
-/// Instants that one command may use.
+/// Number of consecutive timestamps reserved for each command.
 const INSTANTS_PER_COMMAND: u64 = 1 << 16;
 
 /// The result of applying an entry.
@@ -23,7 +23,7 @@ const INSTANTS_PER_COMMAND: u64 = 1 << 16;
 pub enum Applied<E> {
     /// The command ran.
     Ran(Outcome<E>),
-    /// The command was the session's last one already; this is its first reply.
+    /// The command repeats the session's last command and did not run again. Holds the original reply.
     Repeated(Bytes),
     /// The session has moved on to a later sequence; the command did not run.
     Stale,
@@ -61,12 +61,12 @@ pub fn apply<M: Machine, T: Table + ?Sized>(
     Ok(Applied::Ran(outcome))
 }
 
-/// The instant at which this entry runs, if it is the next one.
+/// Returns the timestamp at which `entry` would run if it were applied next.
 pub fn instant<T: Table + ?Sized>(table: &T, entry: &pb::LogEntry) -> Result<Time, TableError> {
     Ok(clock(table)?.next().max(Time(entry.time)))
 }
 
-/// The first reply to (session, sequence), if that was the session's last command.
+/// Returns the stored reply if `sequence` was the last command of `session`.
 pub fn repeated<T: Table + ?Sized>(
     table: &T,
     session: SessionId,
@@ -76,7 +76,8 @@ pub fn repeated<T: Table + ?Sized>(
     Ok(row.filter(|row| row.sequence == sequence).map(|row| row.reply))
 }
 
-/// The latest instant that an applied command may have used. A reader's "now" must not be before it.
+/// Returns the latest timestamp that an applied command may have used. A reader's current time must not be
+/// earlier than this.
 pub fn clock<T: Table + ?Sized>(table: &T) -> Result<Time, TableError> {
     match table.get(CLOCK)? {
         None => Ok(Time::ZERO),
@@ -86,8 +87,9 @@ pub fn clock<T: Table + ?Sized>(table: &T) -> Result<Time, TableError> {
     }
 }
 
-/// Forgets a few sessions that were unused for [`SESSION_TTL`], and continues around the table with each
-/// call. So each new session pays for the removal of old ones, and an idle group does nothing.
+/// Checks a few sessions and deletes those that have been unused for [`SESSION_TTL`]. Each call resumes where
+/// the previous call stopped, wrapping around at the end. Each new session thus pays for the removal of old
+/// sessions, and an idle group does no work.
 fn sweep<T: Table + ?Sized>(tx: &mut Tx<'_, T>, now: Time) -> Result<(), TableError> {
     let end = prefix_end(SESSIONS);
     let from = match tx.get(SWEEP)? {
@@ -128,7 +130,7 @@ mod tests {
     use crate::hash::StateHash;
     use crate::memory::MemoryTable;
 
-    /// Appends the command to its only row and replies with the whole row.
+    /// A test machine that appends each command to its only row and replies with the whole row.
     struct Append;
 
     impl Machine for Append {

@@ -4,7 +4,8 @@ use std::fmt;
 
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
-/// Up to this length, to copy a row and hash it at once is several times as fast as to hash its parts.
+/// Rows up to this length are copied into one buffer and hashed in a single call, which is several times
+/// faster than hashing their parts incrementally.
 const SHORT_BYTES: usize = 512;
 
 /// Sum modulo 2^128 of the XXH3-128 hashes of all rows. A batch updates it with only the rows that it
@@ -32,7 +33,7 @@ impl StateHash {
     }
 }
 
-/// The key's length is hashed too, so that no two rows give the same input.
+/// Hashes one row. The key's length is included, so that no two different rows produce the same input.
 fn row(key: &[u8], value: &[u8]) -> u128 {
     let parts = [&(key.len() as u64).to_le_bytes()[..], key, value];
     if parts.iter().map(|part| part.len()).sum::<usize>() > SHORT_BYTES {

@@ -1,4 +1,4 @@
-//! What a replicated core implements.
+//! The trait that a replicated state machine implements.
 
 use bytes::Bytes;
 use eggs_proto::Time;
@@ -9,10 +9,12 @@ use crate::tx::Tx;
 /// The result of applying a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outcome<E> {
-    /// For the caller; stored with its session. A refusal is a reply too.
+    /// The reply to the caller, which is also stored with the caller's session. A rejected command has a
+    /// reply too.
     pub reply: Bytes,
-    /// What the shell should do as a consequence, as data. Effects are not stored: the machine must be able
-    /// to tell from its state what is still to do.
+    /// Actions that the shell (the IO layer around the machine) should perform as a consequence of the
+    /// command. Effects are not stored, so the machine must be able to derive any outstanding work from its
+    /// state.
     pub effects: Vec<E>,
 }
 
@@ -21,7 +23,7 @@ pub struct Outcome<E> {
 /// The same commands at the same times on the same table give the same outcome and rows, on every
 /// replica and in every build of one version.
 pub trait Machine {
-    /// What the machine asks its shell to do.
+    /// An action that the machine asks its shell (the IO layer around it) to perform.
     type Effect;
 
     /// Writes the rows a new group starts with, before its first command.
@@ -29,12 +31,12 @@ pub trait Machine {
         Ok(())
     }
 
-    /// Applies one command. `time` is later than that of every command before it in this group; a machine
-    /// that needs several instants may use up to `time + 2^16 - 1` ns.
+    /// Applies one command. `time` is later than the time of every earlier command in this group. A machine
+    /// that needs several timestamps may use values up to `time + 2^16 - 1` ns.
     ///
     /// # Errors
-    /// Only if the table fails or holds something impossible; then the replica stops. Bytes that are not a
-    /// command are refused in the reply, not with an error.
+    /// Returns an error only if the table fails or holds invalid data, and the replica then stops. A
+    /// malformed command is rejected in the reply, not with an error.
     fn apply<T: Table + ?Sized>(
         &self,
         tx: &mut Tx<'_, T>,

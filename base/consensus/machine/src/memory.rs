@@ -1,4 +1,4 @@
-//! The table in memory: for the simulation and tests.
+//! An in-memory table for the simulation and for tests.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -35,7 +35,7 @@ impl MemoryTable {
         self.rows.clear();
     }
 
-    /// All rows in key order.
+    /// Iterates over all rows in key order.
     pub fn iter(&self) -> impl Iterator<Item = (&Bytes, &Bytes)> {
         self.rows.iter()
     }

@@ -22,7 +22,7 @@ pub fn to_sled<'a>(changes: impl IntoIterator<Item = &'a Change>) -> sled::Batch
     batch
 }
 
-/// One group's rows.
+/// The rows of one group within a shared sled tree.
 #[derive(Debug, Clone)]
 pub struct SledTable {
     tree: sled::Tree,
@@ -34,7 +34,7 @@ impl SledTable {
         SledTable { tree, prefix: group.to_be_bytes() }
     }
 
-    /// Continues with the same group's rows in another tree.
+    /// Switches to another tree that holds the same group's rows.
     pub fn move_to(&mut self, tree: sled::Tree) {
         self.tree = tree;
     }
@@ -60,7 +60,7 @@ impl Table for SledTable {
             return Ok(Vec::new());
         }
         let mut rows = Vec::new();
-        // sled gets no end, because it would copy the end and compare it with every row.
+        // Do not pass an end bound to sled, which would copy the bound and compare it with every row.
         for row in self.tree.range(self.key(from)..).take(limit) {
             let (key, value) = row.map_err(failed)?;
             match key.strip_prefix(&self.prefix) {

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 
-/// Reading or writing the table failed: a disk error, or bytes that are not a row. It stops the replica and
-/// is never the answer to a request.
+/// A failure to read or write the table, caused by a disk error or an undecodable row. This error stops the
+/// replica and is never sent as the reply to a request.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("state table: {0}")]
 pub struct TableError(pub String);
@@ -16,19 +16,22 @@ pub type Row = (Bytes, Bytes);
 /// Keys sort by bytes. Keys that start with [`RESERVED`] belong to [`crate::group`] (sessions and clock), not
 /// to the machine.
 pub trait Table {
-    /// The value under `key`.
+    /// Returns the value stored under `key`.
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, TableError>;
 
-    /// At most `limit` rows with `from <= key < to`, in order. An empty `to` means the end of the table.
+    /// Returns at most `limit` rows with `from <= key < to`, in order. An empty `to` means the end of the
+    /// table.
     ///
-    /// Pages instead of an iterator, so that each call does a bounded amount of work. A caller that wants
-    /// more continues after the last key (see [`scan`]).
+    /// The method returns pages instead of an iterator, so that each call does a bounded amount of work. A
+    /// caller that wants more rows continues after the last key (see [`scan`]).
     fn page(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Row>, TableError>;
 }
 
-/// Makes a `&dyn Table` of a reference to any table, as `&ByRef(table)`. Rust cannot coerce one that may be unsized.
+/// An adapter that turns a reference to any table into a `&dyn Table`, written as `&ByRef(table)`. Rust
+/// cannot coerce a reference to a possibly unsized type directly.
 ///
-/// Cores work on `dyn Table`, so that they are compiled once. Their functions that were released with a type parameter keep it, and use this.
+/// Cores work on `dyn Table`, so that they are compiled only once. Core functions that were released with a
+/// type parameter keep that parameter and use this adapter.
 #[derive(Debug)]
 pub struct ByRef<'a, T: ?Sized>(pub &'a T);
 
@@ -42,7 +45,7 @@ impl<T: Table + ?Sized> Table for ByRef<'_, T> {
     }
 }
 
-/// First byte of the keys of sessions and clock. A machine's own keys begin with an ASCII letter.
+/// First byte of the keys of the session and clock rows. A machine's own keys begin with an ASCII letter.
 pub const RESERVED: u8 = 0x00;
 
 /// Calls `each` for the rows with `from <= key < to` in order until it returns false.
@@ -71,8 +74,8 @@ pub fn scan(
     }
 }
 
-/// A page of `table` as it would be with `changes` applied. `changes` are those with `from <= key < to`, in
-/// order; `None` deletes a row.
+/// Returns a page of `table` as it would be with `changes` applied. `changes` must yield the changes with
+/// `from <= key < to`, in order. A value of `None` deletes the row.
 pub fn page_under<'a, T: Table + ?Sized>(
     table: &T,
     changes: impl Iterator<Item = (&'a Bytes, Option<&'a Bytes>)>,
@@ -80,7 +83,8 @@ pub fn page_under<'a, T: Table + ?Sized>(
     to: &[u8],
     limit: usize,
 ) -> Result<Vec<Row>, TableError> {
-    /// Rows that are read together, at least, once the changes have deleted some of those that were read.
+    /// Minimum number of rows per read from the underlying table, after the changes have deleted some rows of
+    /// the first read.
     const BELOW_MIN: usize = 64;
     let mut changes = changes.peekable();
     if changes.peek().is_none() {
@@ -88,8 +92,8 @@ pub fn page_under<'a, T: Table + ?Sized>(
     }
     let mut merged = Vec::new();
     let mut from = from.to_vec();
-    // Most pages lose no rows to the changes, and many have only one row: reading more would take most of the
-    // time.
+    // Read only `limit` rows at first. Most pages lose no rows to the changes, and many have only one row, so
+    // reading extra rows would dominate the cost.
     let mut asked = limit;
     loop {
         let below = table.page(&from, to, asked)?;
@@ -125,7 +129,7 @@ pub fn page_under<'a, T: Table + ?Sized>(
     }
 }
 
-/// The smallest key after `key`.
+/// Returns the smallest key after `key`.
 pub fn after(key: &[u8]) -> Vec<u8> {
     let mut next = Vec::with_capacity(key.len() + 1);
     next.extend_from_slice(key);
@@ -133,7 +137,7 @@ pub fn after(key: &[u8]) -> Vec<u8> {
     next
 }
 
-/// The smallest key after all keys that start with `prefix`; empty if there is none.
+/// Returns the smallest key after all keys that start with `prefix`, or an empty key if there is no such key.
 pub fn prefix_end(prefix: &[u8]) -> Vec<u8> {
     let mut end = prefix.to_vec();
     while let Some(last) = end.pop() {
@@ -145,7 +149,7 @@ pub fn prefix_end(prefix: &[u8]) -> Vec<u8> {
     end
 }
 
-/// Changes to one table, in key order: `None` deletes.
+/// Changes to one table, in key order. A value of `None` deletes the row.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Batch {
     pub changes: Vec<(Bytes, Option<Bytes>)>,

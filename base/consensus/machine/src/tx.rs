@@ -18,8 +18,8 @@ use crate::table::{Batch, ByRef, Row, Table, TableError, page_under};
 pub struct Tx<'a, T: Table + ?Sized = dyn Table + 'a> {
     table: &'a T,
     writes: BTreeMap<Bytes, Write>,
-    /// Rows that were read and not written. Most rows are read before they are written, and the state hash
-    /// needs their old values.
+    /// Cache of the rows that were read but not yet written. Most rows are read before they are written, and
+    /// the state hash needs their old values.
     reads: RefCell<BTreeMap<Bytes, Option<Bytes>>>,
     hash: StateHash,
 }
@@ -31,12 +31,13 @@ struct Write {
 }
 
 impl<'a, T: Table + ?Sized> Tx<'a, T> {
-    /// `hash` is the current state hash of `table`.
+    /// Starts a transaction. `hash` must be the current state hash of `table`.
     pub fn new(table: &'a T, hash: StateHash) -> Self {
         Tx { table, writes: BTreeMap::new(), reads: RefCell::default(), hash }
     }
 
-    /// Runs `work` on this transaction without the type of its table, so that what it calls is compiled once for all tables.
+    /// Runs `work` on this transaction with the table's type erased, so that the code it calls is compiled
+    /// once for all table types.
     pub fn with_dyn<R>(&mut self, work: impl FnOnce(&mut Tx<'_>) -> R) -> R {
         let table: &dyn Table = &ByRef(self.table);
         let writes = std::mem::take(&mut self.writes);
@@ -52,10 +53,10 @@ impl<'a, T: Table + ?Sized> Tx<'a, T> {
         self.write(key.into(), Some(value.into()))
     }
 
-    /// As [`Tx::put`], for a key that no row has ever had. This saves the search for a former value.
+    /// Like [`Tx::put`], but for a key that has never been used. Skips the lookup of the previous value.
     pub fn put_new(&mut self, key: impl Into<Bytes>, value: impl Into<Bytes>) {
         let key = key.into();
-        // Otherwise the state hash would still include the former value.
+        // If the key existed, the state hash would still include its previous value.
         debug_assert!(!matches!(self.get(&key), Ok(Some(_))), "{key:?} is not new");
         self.writes.insert(key, Write { before: None, now: Some(value.into()) });
     }
@@ -64,7 +65,7 @@ impl<'a, T: Table + ?Sized> Tx<'a, T> {
         self.write(key.into(), None)
     }
 
-    /// The number of rows changed so far.
+    /// Returns the number of rows changed so far.
     pub fn changed(&self) -> usize {
         self.writes.len()
     }
@@ -82,7 +83,7 @@ impl<'a, T: Table + ?Sized> Tx<'a, T> {
         Ok(())
     }
 
-    /// The changes in key order, and the state hash with them applied.
+    /// Returns the changes in key order, and the state hash after they are applied.
     pub fn finish(self) -> (Batch, StateHash) {
         let Tx { writes, mut hash, .. } = self;
         let mut changes = Vec::with_capacity(writes.len());

@@ -1,19 +1,20 @@
-//! The life of a store of replicas: what all daemons with replicated data have in common.
+//! The lifecycle of a store of replicas, shared by all daemons that have replicated data.
 //!
-//! `start` opens a data directory and the consensus in it, and decides what to do about a damaged log.
-//! [`Store`] adds the cluster: it joins through shuckle, registers by heartbeat, follows the cluster map,
-//! reports its health and stops in order. [`Quorum`] explains why a group makes no progress. [`Shell`] is what
-//! their handlers have in common, and its [`Relay`] passes requests on to the leader. [`StoreArgs`] is the daemon
-//! around a [`StoreService`]. This crate does not know what the groups do.
+//! `start` opens a data directory and its consensus state, and decides what to do about a damaged log.
+//! [`Store`] connects the store to the cluster: it joins through shuckle, registers by heartbeat, follows the
+//! cluster map, reports its health and shuts down cleanly. [`Quorum`] explains why a group makes no progress.
+//! [`Shell`] holds the code that the services' request handlers share, and its [`Relay`] forwards requests to
+//! the leader. [`StoreArgs`] runs a [`StoreService`] as a daemon. This crate is independent of what the
+//! groups do.
 //!
 //! Invariants of this crate:
-//! - **RE-1** A store whose log is damaged takes part in nothing any more. What it held is put aside and
-//!   another store takes its place, but only once every group in which it was a voter has a live majority
-//!   without it. Otherwise the daemon does not start and changes nothing (`start`).
-//! - **RE-2** No replica speaks to another before the directory is claimed for the cluster
+//! - **RE-1** A store whose log is damaged never takes part in consensus again. Its data is moved aside and a
+//!   new store replaces it, but only once every group in which it was a voter has a live majority without it.
+//!   Otherwise the daemon does not start and changes nothing (`start`).
+//! - **RE-2** No replica communicates with another before the data directory is claimed for the cluster
 //!   ([`Store::join`]).
 //!
-//! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
+//! Items added to this crate after 0.3.0 are internal, unless `client/api.txt` lists them.
 
 mod load;
 mod others;

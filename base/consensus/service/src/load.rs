@@ -1,4 +1,5 @@
-//! Counts the requests of each shard, and finds the directory that most of them are about, so that `doctor` can name both.
+//! Counts the requests of each shard, and finds the directory that most of them are about, so that `doctor`
+//! can name both.
 //!
 //! The directory is found by Boyer and Moore's majority vote, which needs one candidate and one counter.
 
@@ -7,10 +8,11 @@ use eggs_proto::limits::SHARDS;
 use eggs_proto::{InodeId, ShardId};
 use parking_lot::Mutex;
 
-/// A candidate has at most this lead, so another one replaces it after as many requests. It is reported from half of it on.
+/// Upper limit on a candidate's vote lead, so that another directory can replace the candidate after this
+/// many requests. A candidate is reported once its lead reaches half of this limit.
 const LEAD_MAX: u32 = 1024;
 
-/// The requests since the start, by shard.
+/// Per-shard request counts since the daemon started.
 #[derive(Debug)]
 pub struct Loads(Vec<Mutex<Load>>);
 
@@ -39,7 +41,7 @@ impl Loads {
         load.lead = if load.candidate == directory { (load.lead + 1).min(LEAD_MAX) } else { load.lead - 1 };
     }
 
-    /// The requests of a group, and its busiest directory or 0.
+    /// Returns the request count of a group, and its busiest directory (0 if no directory dominates).
     pub(crate) fn report(&self, group: GroupId) -> (u64, u64) {
         let Some(load) = self.0.get(usize::from(group.0)).map(Mutex::lock) else { return (0, 0) };
         (load.requests, if load.lead >= LEAD_MAX / 2 { load.candidate } else { 0 })

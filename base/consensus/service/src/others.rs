@@ -1,10 +1,10 @@
-//! Checks whether the other replicas have what a store with a damaged log held.
+//! Checks whether the other replicas have the data of a store whose log is damaged.
 //!
-//! An acknowledged entry is on a majority of a group's voters. If one of them forgets it, the others must
-//! still be a majority that has it. So a store gives up what it holds only once the registry's map says, for
-//! every group in which the store is a voter, that there is a majority without it, and a leader. After a
-//! power cut of many hosts the map may be older than the cut, so only reports that the registry got since the
-//! store began to ask count.
+//! An acknowledged entry is stored on a majority of a group's voters. If one of them loses the entry, the
+//! remaining voters must still form a majority that has it. A store therefore discards its data only once the
+//! registry's map shows that every group in which the store is a voter has a leader and a majority without
+//! that store. After a power cut on many hosts, the map may predate the outage. For that reason, only reports
+//! that the registry received after the store began the check are counted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,29 +14,29 @@ use eggs_daemon::{CancellationToken, Secret};
 use eggs_proto::{ClusterId, GroupId, StoreId, pb};
 use tokio::time::Instant;
 
-/// How long to wait for the others: hosts that lost power together are back within this time.
+/// How long to wait for the other replicas. Hosts that lost power together are back within this time.
 const ASK_MAX: Duration = Duration::from_secs(30);
-/// Time between looks at the map; heartbeats are rarer.
+/// Interval between polls of the cluster map. Heartbeats are less frequent than this.
 const ASK_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(crate) const NO_OTHER: &str =
     "there is no other replica of what it held, restore the cluster with `eggsctl restore`";
 
-/// What to do with a store that has forgotten what it held.
+/// The decision about a store that has lost its data.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Verdict {
-    /// The other replicas have what the store held.
+    /// The other replicas have the store's data, so the store can be replaced.
     GiveUp,
-    /// The other replicas are not known to have it. The text says why.
+    /// The other replicas are not yet known to have the store's data. The string gives the reason.
     Wait(String),
-    /// No other store had it.
+    /// The store held the only replica of a group, so it must be kept.
     Keep,
 }
 
-/// Asks the registry until the others have what `store` held.
+/// Polls the registry until the other replicas are known to have the data of `store`.
 ///
 /// # Errors
-/// Advice for the operator, if they do not have it in time.
+/// Returns advice for the operator if that is not confirmed in time.
 pub(crate) async fn have_it(
     store: StoreId,
     shuckle: &[String],
@@ -77,10 +77,11 @@ pub(crate) async fn have_it(
     }
 }
 
-/// `first` is the map from when `store` began to ask.
+/// Decides from `map` whether `store` can be replaced. `first` is the map from the time when `store` began
+/// the check.
 fn judge(store: StoreId, first: &pb::ClusterMapReply, map: &pb::ClusterMapReply) -> Verdict {
-    // A time that differs from the one in `first` is newer. That is also true if another registry leads by
-    // now, because all the reports that the new leader has from stores came after `first`.
+    // A report time that differs from the time in `first` is newer. This also holds if the registry's leader
+    // has changed since, because the new leader received all its store reports after `first`.
     let heard_stores: BTreeMap<u64, u64> =
         first.stores.iter().map(|info| (info.id, info.last_seen)).collect();
     let heard_groups: BTreeMap<u32, u64> =
@@ -92,8 +93,8 @@ fn judge(store: StoreId, first: &pb::ClusterMapReply, map: &pb::ClusterMapReply)
     let mut waiting = Vec::new();
     let mut missing = BTreeSet::new();
     for place in &map.groups {
-        // Members change, and the leader reports the current ones. Until it does, the wanted and the
-        // founding ones count.
+        // Membership changes over time, and the leader reports the current voters. Until it has reported, use
+        // the wanted voters or the founding voters.
         let said = [&place.voters, &place.wanted, &place.founding];
         if !said.iter().any(|stores| stores.contains(&store.0)) {
             continue;
@@ -132,8 +133,8 @@ fn judge(store: StoreId, first: &pb::ClusterMapReply, map: &pb::ClusterMapReply)
     Verdict::Wait(why)
 }
 
-/// Whether a voter has everything that the leader has, as the leader reports: a voter that is back may still
-/// be catching up.
+/// Returns whether `voter` has caught up with the leader, according to the leader's report. A voter that has
+/// just come back may still be catching up.
 fn is_as_far(place: &pb::GroupPlace, voter: u64) -> bool {
     let progress = place.progress.iter().find(|progress| progress.store == voter);
     progress.is_none_or(|progress| progress.matched_index >= place.applied_index)
@@ -145,7 +146,7 @@ mod tests {
 
     const ME: StoreId = StoreId(1);
 
-    /// A map of these stores, each with the time it was last heard from, and of one group with all of them as
+    /// Builds a map from `stores`, given as (id, time of last report), and one group that has all of them as
     /// voters.
     fn map(stores: &[(u64, u64)], leader: u64, led_at: u64) -> pb::ClusterMapReply {
         let info = |&(id, last_seen): &(u64, u64)| pb::StoreInfo {
@@ -205,7 +206,7 @@ mod tests {
         waits(&five, &map(&[(1, 50), (2, 60), (3, 60), (4, 50), (5, 0)], 2, 60), &["host-4, host-5"]);
         let three_left = map(&[(1, 50), (2, 60), (3, 60), (4, 60), (5, 0)], 2, 60);
         assert_eq!(judge(ME, &five, &three_left), Verdict::GiveUp);
-        // While a fourth voter is being added, two are not a majority without this one.
+        // While a fourth voter is being added, two live voters are not a majority.
         let four = map(&[(1, 50), (2, 50), (3, 50), (4, 50)], 2, 50);
         waits(&four, &map(&[(1, 50), (2, 60), (3, 60), (4, 50)], 2, 60), &["host-4"]);
     }
@@ -216,10 +217,11 @@ mod tests {
         assert_eq!(judge(ME, &alone, &alone), Verdict::Keep);
         let mut others = map(&[(2, 50), (3, 50), (4, 50)], 2, 50);
         assert_eq!(judge(ME, &others, &others), Verdict::GiveUp);
-        // This store should become a voter, and may be one already; only the leader can say.
+        // This store is wanted as a voter and may already be one. Only a report from the leader can settle
+        // that.
         others.groups[0].wanted = vec![1, 2, 3];
         waits(&others, &others, &["shard 7"]);
-        // The group is founded, but no leader has reported yet.
+        // The group has been created, but no leader has reported yet.
         let mut new = map(&[(1, 50)], 0, 0);
         new.groups[0].voters.clear();
         new.groups[0].founding = vec![1];

@@ -1,4 +1,5 @@
-//! The daemon around a service with replicas: `eggs-shard` and `eggs-crossdir` differ only in their [`StoreService`].
+//! Runs a replicated service as a daemon. `eggs-shard` and `eggs-crossdir` differ only in their
+//! [`StoreService`].
 
 use std::sync::Arc;
 
@@ -11,10 +12,11 @@ use eggs_daemon::{BoxFuture, CancellationToken, Secret, metrics, systemd};
 use crate::start::StartError;
 use crate::store::{Config, Store};
 
-/// A service whose data is in a [`Store`]. Its daemon runs it, and so does the embedded cluster.
+/// A service that keeps its data in a [`Store`]. Both the service's own daemon and the embedded cluster run
+/// it through this trait.
 pub trait StoreService: Sized + Send + Sync + 'static {
-    /// Opens the data directory and applies the log to the state of every replica. Blocks; must be called within a
-    /// tokio runtime, on a thread that may block.
+    /// Opens the data directory and applies the log to the state of every replica. Blocks; must be called
+    /// within a tokio runtime, on a thread that may block.
     ///
     /// # Errors
     /// See [`Store::open`].
@@ -22,20 +24,21 @@ pub trait StoreService: Sized + Send + Sync + 'static {
 
     fn store(&self) -> &Store;
 
-    /// Its routes on the port, without those for other stores: see [`Store::peers`].
+    /// Returns the service's HTTP routes, excluding the store-to-store routes (see [`Store::peers`]).
     fn router(&self) -> Router;
 
-    /// Joins the cluster, registers as `advertised`, and works until `stop`. At the end it hands over its leaderships.
+    /// Joins the cluster, registers under the address `advertised`, and runs until `stop` is cancelled.
+    /// Transfers its leaderships before it returns.
     ///
     /// # Errors
-    /// Those that no retry solves, and the end of the consensus thread.
+    /// Returns an error if a failure cannot be solved by retrying, or if the consensus thread exits.
     fn run<'a>(
         &'a self,
         advertised: &'a str,
         stop: CancellationToken,
     ) -> BoxFuture<'a, Result<(), StartError>>;
 
-    /// Finishes what was accepted and makes the state durable. Blocks for as long as that takes.
+    /// Finishes the accepted requests and makes the state durable. Blocks until both are done.
     fn stop(self);
 }
 
@@ -55,7 +58,8 @@ pub struct StoreArgs {
 }
 
 impl StoreArgs {
-    /// Opens the port and the service, and serves until `stop`. An error is one line for the operator.
+    /// Binds the port, opens the service, and serves until `stop` is cancelled. Errors are one-line messages
+    /// for the operator.
     pub async fn serve<S: StoreService>(self, stop: CancellationToken) -> anyhow::Result<()> {
         let secret = Secret::load(&self.cluster.secret_file)?;
         let host = self.host.name().map_err(anyhow::Error::msg)?;
@@ -77,7 +81,7 @@ impl StoreArgs {
         let router = service.router().merge(metrics::router(health));
         tracing::info!(%address, "listening");
         systemd::ready();
-        // The port closes after other hosts have taken over the leaderships.
+        // Keep the port open until other hosts have taken over the leaderships.
         let close = CancellationToken::new();
         let routes = Routes::from(router).with(peer_streams(vec![service.store().peers()]));
         let routes = service.store().encrypted(routes, &advertised);
@@ -92,7 +96,8 @@ impl StoreArgs {
     }
 }
 
-/// Gives a service the methods that it had in 0.2.0, which need no import of [`StoreService`].
+/// Implements the inherent methods that a service had in 0.2.0, which callers can use without importing
+/// [`StoreService`].
 #[doc(hidden)]
 #[macro_export]
 macro_rules! methods_of_0_2_0 {

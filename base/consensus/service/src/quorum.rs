@@ -1,8 +1,8 @@
-//! Explains why a group makes no progress: which of its replicas are missing.
+//! Explains why a group makes no progress, by finding which of its replicas are unreachable.
 //!
-//! An election takes a moment and needs no explanation. If a group stays without a leader, or its leader gets
-//! nothing committed, every other voter's port is tried from this host. So the answer is right even if
-//! shuckle cannot be reached either, and it names what this host cannot reach.
+//! An election is brief and needs no explanation. If a group stays without a leader, or its leader cannot
+//! commit anything, this host probes the port of every other voter. The explanation is therefore correct even
+//! if shuckle is unreachable too, and it names the hosts that this host cannot reach.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -16,11 +16,11 @@ use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 
-/// Longer than an election takes.
+/// Upper bound on the duration of a normal election.
 const ELECTION_MAX: Duration = Duration::from_secs(3);
-/// Requests that are refused within this time of each other have the same cause.
+/// Requests that are rejected within this time of each other are assumed to have the same cause.
 const SAME_TROUBLE: Duration = Duration::from_secs(5);
-/// Each port is tried at most this often.
+/// Minimum interval between probes of the same port.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -29,12 +29,12 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 pub struct Quorum {
     handle: Handle,
     map: OnceLock<MapWatch>,
-    /// What is known of the other stores until there is a map.
+    /// The last known addresses of the other stores, used until a cluster map is available.
     before: OnceLock<Arc<pb::ClusterMapReply>>,
-    /// Groups that requests were refused for: since when, and when last.
+    /// For each group that had requests rejected, the times of the first and the most recent rejection.
     refused: Mutex<BTreeMap<GroupId, (Instant, Instant)>>,
-    /// Whether each store's port answered, and when it was tried. Locked while trying, so that one caller
-    /// tries for all.
+    /// The time and result of the last probe of each store's port. The lock is held while probing, so that
+    /// concurrent callers share one probe.
     probes: tokio::sync::Mutex<BTreeMap<StoreId, (Instant, bool)>>,
 }
 
@@ -53,15 +53,15 @@ impl Quorum {
         let _ = self.map.set(map);
     }
 
-    /// Sets where the other stores were, for as long as there is no map. After a start, the registry itself
-    /// knows only this.
+    /// Sets the last known addresses of the other stores, for use until a cluster map is available. After a
+    /// restart, the registry itself has no other information.
     pub fn remember(&self, map: Arc<pb::ClusterMapReply>) {
         let _ = self.before.set(map);
     }
 
-    /// Call this whenever a request is refused because this store does not lead. Returns why the group has no
-    /// leader, or `None` for the first seconds, in which there may be an election. It does not check whether
-    /// a leader is known.
+    /// Records that a request was rejected because this store is not the leader, and must be called for every
+    /// such rejection. Returns why the group has no leader, or `None` during the first seconds, when an
+    /// election may be in progress. Does not check whether a leader is known.
     pub async fn unled(&self, group: GroupId) -> Option<String> {
         let now = Instant::now();
         let since = {
@@ -87,8 +87,8 @@ impl Quorum {
         Some(why.to_owned())
     }
 
-    /// Which replicas of a group are missing, if too many are: "no quorum: 1 of 3 replicas answer; missing
-    /// hosts b, c".
+    /// Returns a description of the missing replicas if the group has no quorum, for example "no quorum: 1 of
+    /// 3 replicas answer; missing hosts b, c".
     pub fn missing(&self, group: GroupId) -> BoxFuture<'_, Option<String>> {
         Box::pin(async move {
             let map = self.map();
@@ -112,7 +112,7 @@ impl Quorum {
         heard.or_else(|| self.before.get().cloned()).unwrap_or_default()
     }
 
-    /// The voters as the replica here knows them, or else as the map does.
+    /// Returns the group's voters according to the local replica, falling back to the cluster map.
     async fn voters(&self, group: GroupId, map: &pb::ClusterMapReply) -> Vec<StoreId> {
         let here = self.handle.status().await.into_iter().find(|status| status.group == group);
         if let Some(status) = here.filter(|status| !status.membership.voters.is_empty()) {
@@ -122,7 +122,7 @@ impl Quorum {
         place.map(|place| place.voters.iter().copied().map(StoreId).collect()).unwrap_or_default()
     }
 
-    /// Those of `stores` whose port does not answer, or whose address is not known.
+    /// Returns the members of `stores` whose port is unreachable or whose address is unknown.
     async fn silent(&self, stores: &[StoreId], map: &pb::ClusterMapReply) -> Vec<StoreId> {
         let mut probes = self.probes.lock().await;
         let fresh = |probes: &BTreeMap<StoreId, (Instant, bool)>, store: &StoreId| {
@@ -135,7 +135,7 @@ impl Quorum {
             (store, answers(address).await)
         }));
         let now = Instant::now();
-        // Forget stores that were not asked about recently.
+        // Drop the results of stores that were not probed recently.
         probes.retain(|_, (at, _)| now - *at < SAME_TROUBLE);
         probes.extend(tried.await.into_iter().map(|(store, answers)| (store, (now, answers))));
         stores

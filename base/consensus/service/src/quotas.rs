@@ -1,4 +1,5 @@
-//! How shards and the coordinator talk to the keeper of quotas, and what they remember of its answers (ADR 0076).
+//! The client that shards and the coordinator use to query the quota keeper (the registry's leader), and
+//! their cache of its replies (ADR 0076).
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -13,32 +14,36 @@ use parking_lot::Mutex;
 
 use crate::ShardClient;
 
-/// The quotas above a directory are read again after this time. The registry may answer with what is half as old.
+/// How long the quotas above a directory are cached. The registry may reply with data that is already half
+/// this old.
 const PLACE_LIFETIME: Duration = Duration::from_secs(2);
-/// A write waits this long for a new answer about a directory. Then the former one must do for another lifetime.
+/// How long a write waits for a directory's cached quotas to be refreshed. After that, the old entry is
+/// reused for another `QUOTA_CACHE_TTL`.
 const REFRESH_MAX: Duration = Duration::from_millis(250);
-/// Of each map. The half of the places that was used least recently goes first.
+/// Maximum number of entries in each of the maps `places` and `waiting`. When `places` is full, its least
+/// recently used half is evicted.
 const REMEMBERED_MAX: usize = 65_536;
-/// Clients stop repeating a write before this.
+/// Upper bound on how long a client keeps retrying a write.
 const WAITING_MAX: Duration = Duration::from_secs(120);
 
 #[derive(Debug)]
 struct Place {
     quotas: Vec<pb::Quota>,
-    /// They were read after this instant.
+    /// The quotas were read after this time.
     since: Time,
 }
 
 /// The session and sequence of a write.
 pub type WriteIds = (u64, u64);
 
-/// Cheap to clone.
+/// A client of the quota keeper, with a cache of the quotas above each directory. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Quotas {
     clock: Handle,
     shards: Arc<OnceLock<ShardClient>>,
     places: Arc<Mutex<BTreeMap<InodeId, Place>>>,
-    /// When the writes that were answered as busy came first. A count that is slower than their tries can still refuse them.
+    /// The time of first arrival of each write that received a busy reply. With this, a usage count that
+    /// takes longer than one attempt can still reject the write.
     waiting: Arc<Mutex<BTreeMap<WriteIds, Time>>>,
 }
 
@@ -47,7 +52,7 @@ impl Quotas {
         Quotas { clock, shards: Arc::default(), places: Arc::default(), waiting: Arc::default() }
     }
 
-    /// These are asked while the registry is away.
+    /// Sets the shard client, which is used to read quotas while the registry is unreachable.
     pub fn set_shards(&self, shards: ShardClient) {
         let _ = self.shards.set(shards);
     }
@@ -56,17 +61,19 @@ impl Quotas {
         self.clock.now()
     }
 
-    /// The quotas at and above a directory, if they are recent, and were read after `since`.
+    /// Returns the cached quotas at and above a directory, if the entry is still fresh and was read after
+    /// `since`.
     pub fn above(&self, directory: InodeId, since: Time, now: Time) -> Option<Vec<pb::Quota>> {
         let places = self.places.lock();
         let place = places.get(&directory)?;
         (place.since >= since && now.since(place.since) < PLACE_LIFETIME).then(|| place.quotas.clone())
     }
 
-    /// Makes [`Quotas::above`] answer for these directories. If there is no answer in time, it repeats the former one.
+    /// Loads the quotas of `directories` into the cache, so that [`Quotas::above`] can return them. If a
+    /// refresh does not finish in time, the existing entries are renewed instead.
     ///
     /// # Errors
-    /// Why nothing is known of one of them, for people.
+    /// Returns a human-readable reason if a directory is not cached and its quotas cannot be read.
     pub async fn locate(
         &self,
         registry: &Registry,
@@ -74,7 +81,7 @@ impl Quotas {
         since: Time,
     ) -> Result<(), String> {
         let are_known = directories.iter().all(|directory| self.places.lock().contains_key(directory));
-        // An answer that comes late is still remembered.
+        // Spawn the read, so that a late reply is still cached.
         let read = tokio::spawn(self.clone().read_places(registry.clone(), directories.clone(), since));
         if !are_known {
             return read.await.map_err(|error| error.to_string())?;
@@ -105,7 +112,7 @@ impl Quotas {
             try_join_all(directories.iter().map(|&directory| self.climb(directory)).collect::<Vec<_>>()).await
         };
         let above = select_ok([by_registry.boxed(), by_shards.boxed()]).await?.0;
-        // Otherwise a slow answer would be too old when it comes.
+        // Advance `since` again. Otherwise a slow reply would already have expired when it arrives.
         let since = since.max(Time(self.clock.now().0.saturating_sub(half)));
         let mut places = self.places.lock();
         if places.len() >= REMEMBERED_MAX {
@@ -118,7 +125,8 @@ impl Quotas {
         Ok(())
     }
 
-    /// Reads the quotas as the registry does, so that a directory without any does not need it.
+    /// Reads the quotas above `directory` from the shards, in the same way as the registry does, so that a
+    /// directory without quotas does not depend on the registry.
     async fn climb(&self, directory: InodeId) -> Result<pb::QuotasAbove, String> {
         let shards = self.shards.get().ok_or("the cluster map is not known yet")?;
         let mut lineage = Lineage::of(directory);
@@ -137,8 +145,10 @@ impl Quotas {
             .ok_or_else(|| "a directory is being moved".to_owned())
     }
 
+    /// Sends a `TakeCredit` request to the registry.
+    ///
     /// # Errors
-    /// Returns a message for users if the registry does not answer.
+    /// Returns a message for users if the registry does not reply.
     pub async fn ask(&self, registry: &Registry, op: pb::TakeCredit) -> Result<pb::Credits, String> {
         let counts = (op.directories.len(), op.measures.len());
         let answer = registry.take_credit(pb::TakeCredit { now: self.clock.now().0, ..op }).await?;
@@ -148,19 +158,19 @@ impl Quotas {
             .ok_or_else(|| "the registry's answer about quotas is incomplete".to_owned())
     }
 
-    /// When a write that comes now was first asked for.
+    /// Returns the time at which `write` first arrived, which is the current time unless it is a retry.
     pub fn asked_at(&self, write: WriteIds) -> Time {
         let now = self.clock.now();
         self.waiting.lock().remove(&write).filter(|&at| now.since(at) < WAITING_MAX).unwrap_or(now)
     }
 
-    /// A write is answered as busy, and will come again.
+    /// Records the arrival time of a write that receives a busy reply and will be retried.
     pub fn will_repeat(&self, write: WriteIds, asked_at: Time) {
         let mut waiting = self.waiting.lock();
         if waiting.len() >= REMEMBERED_MAX {
             waiting.clear();
         }
-        // Writes without a session cannot be told apart.
+        // Writes without a session cannot be distinguished from each other.
         if write.0 != 0 {
             waiting.insert(write, asked_at);
         }

@@ -1,7 +1,9 @@
-//! Passes requests on to the leader for askers that do not reach it. [`eggs_wire_core::relay`] says which ones.
+//! Forwards requests to the leader on behalf of clients that cannot reach it. [`eggs_wire_core::relay`]
+//! defines which requests are forwarded.
 //!
-//! The request shows its caller's pass there, never that of this daemon (WI-15). So the leader checks and logs it as if it had come
-//! directly, and a leader of an earlier version does the same.
+//! A forwarded request carries the caller's pass (access token), never this daemon's pass (WI-15). The leader
+//! therefore authorizes and logs the request as if it had arrived directly, even if the leader runs an
+//! earlier version.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,23 +27,27 @@ use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 use tonic::{Code, Extensions, Request, Response, Status};
 
 const AUTHORIZATION: &str = "authorization";
-/// An invalid pass. If a request showed none, a leader on this machine would take it for one of the local user (WI-13).
+/// A deliberately invalid pass. If a forwarded request carried no pass at all, a leader on this machine would
+/// attribute it to the local user (WI-13).
 const NO_PASS: &str = "Bearer none";
-/// Bytes of the requests that wait for leaders. Further ones are answered as if this replica could not pass them on.
+/// Maximum total size of the forwarded requests that are waiting for leaders. Further requests are answered
+/// as if this replica could not forward them.
 const WAITING_BYTES_MAX: usize = 64 << 20;
-/// A request counts as at least this long, which bounds their number too.
+/// Minimum size charged for each request, which also bounds the number of waiting requests.
 const REQUEST_BYTES_MIN: usize = 16 << 10;
-/// Longer than a leader takes: the coordinator answers "in progress" after 10 s.
+/// Timeout for the leader's reply. It exceeds the time that any leader takes: the coordinator replies "in
+/// progress" after 10 s.
 const ANSWER_MAX: Duration = Duration::from_secs(15);
-/// How often a waiting request checks that its leader still leads.
+/// How often a waiting request checks whether the leader has changed.
 const LEADER_INTERVAL: Duration = Duration::from_millis(50);
-/// Connections that are kept. With more, all are opened again, so that those to removed hosts end.
+/// Maximum number of cached connections. At this limit the cache is cleared, so that connections to removed
+/// hosts are closed.
 const CHANNELS_MAX: usize = 1024;
 
-/// A request of a service with replicas.
+/// A request to a replicated service, which can be forwarded to the leader.
 pub trait Call: relay::Request + Message {
     fn send(channel: Channel, request: Request<Self>) -> BoxFuture<'static, Result<Self::Reply, Status>>;
-    /// Whether the leader may keep it for seconds.
+    /// Returns whether this is a long poll, which the leader may hold for seconds.
     fn is_kept(&self) -> bool;
 }
 
@@ -71,7 +77,7 @@ fn awaits_change(request: &pb::ShardRequest) -> bool {
     request.op.as_ref().is_some_and(|op| !op.kept_for().is_zero())
 }
 
-/// The way from one store to the leaders of its groups.
+/// Forwards requests from one store to the leaders of its groups.
 #[derive(Debug)]
 pub struct Relay {
     consensus: Handle,
@@ -87,11 +93,11 @@ impl Relay {
         Relay { consensus, secret, kind, channels: Mutex::default(), room: Semaphore::new(WAITING_BYTES_MAX) }
     }
 
-    /// Answers a request with `here`, or with the leader's reply if only the leader can answer and the asker wants that. `metadata` and
-    /// `extensions` are those of the call that brought the request.
+    /// Handles a request locally with `here`, or forwards it if only the leader can handle it and the client
+    /// asked for forwarding. `metadata` and `extensions` belong to the gRPC call that carried the request.
     ///
     /// # Errors
-    /// If the leader's port does not accept the caller's pass. Then the caller gets a new one.
+    /// Fails if the leader's port rejects the caller's pass. The caller then obtains a new pass.
     pub async fn answer<R: Call, F: Future<Output = R::Reply>>(
         &self,
         mut request: R,
@@ -100,7 +106,7 @@ impl Relay {
         here: impl Fn(R) -> F,
     ) -> Result<R::Reply, Status> {
         let Some(group) = relay::take_wish(&mut request) else { return Ok(here(request).await) };
-        // Few requests come here, so this is not part of the future of all others.
+        // Few requests take this path, so it is boxed to keep it out of the future of all other requests.
         Box::pin(async move {
             let reply = here(request.clone()).await;
             let leader = self.consensus.followed(group).filter(|_| R::needs_leader(&reply));
@@ -121,7 +127,7 @@ impl Relay {
                 Err(status) if status.code() == Code::Unauthenticated && !is_own => Err(status),
                 Err(status) => {
                     tracing::debug!(%group, address, %status, "a request was not passed on");
-                    // Another store may lead by now, also this one.
+                    // Retry locally, because the leader may have changed, possibly to this store.
                     Ok(here(request).await)
                 }
             }
@@ -129,7 +135,8 @@ impl Relay {
         .await
     }
 
-    /// A pass for the local user, whom only the kernel of this host knows. No user of the cluster has the number 0.
+    /// Issues a pass for a local user, whom only this host's kernel can identify. The pass has user number 0,
+    /// which no cluster user has.
     fn pass_of(&self, caller: &Caller) -> Option<AsciiMetadataValue> {
         let Caller::Known { name, role, .. } = caller else { return None };
         if *role == Role::Stranger {
@@ -147,7 +154,7 @@ impl Relay {
         mut pass: AsciiMetadataValue,
     ) -> Result<R::Reply, Status> {
         let bytes = u32::try_from(request.encoded_len().max(REQUEST_BYTES_MIN)).unwrap_or(u32::MAX);
-        // Reads that wait for a change leave half of the room to others, such as the renewals of leases.
+        // Long polls leave half of the capacity to other requests, such as lease renewals.
         let may_wait = !request.is_kept() || self.room.available_permits() > WAITING_BYTES_MAX / 2;
         let room = self.room.try_acquire_many(bytes).ok().filter(|_| may_wait);
         let _room = room.ok_or_else(|| Status::resource_exhausted("too many requests wait for leaders"))?;
@@ -157,8 +164,9 @@ impl Relay {
         R::send(self.channel(address)?, request).await
     }
 
-    /// Ends when waiting for the leader's answer is of no use. A host that dies is silent, and its successor is elected long before the
-    /// connection ends.
+    /// Completes when the leader has been replaced or `REPLY_TIMEOUT` has passed, so that waiting for its
+    /// reply is pointless. A crashed host just stops responding, and its successor is elected long before the
+    /// connection times out.
     async fn given_up(&self, group: GroupId, leader: StoreId) {
         let replaced = async {
             while self.consensus.followed(group).is_some_and(|(now, _)| now == leader) {

@@ -1,7 +1,8 @@
-//! A service as a client of the shards: the coordinator for its steps, and a shard for what is above its directories.
+//! The client that services use to call the shards. The coordinator uses it for its transaction steps, and a
+//! shard uses it to read the ancestors of its directories.
 //!
-//! The leader of a shard changes without notice. So a step may go to several replicas ([`Patience`]), and may arrive twice. The
-//! shards answer a repeated one like the first.
+//! The leader of a shard changes without notice. A step may therefore be sent to several replicas
+//! ([`AdaptiveHedging`]), and may arrive twice. Shards give a repeated step the same reply as the original.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,9 +25,10 @@ use parking_lot::{Mutex, MutexGuard};
 use prost::bytes::Bytes;
 use tonic::Status;
 
-/// How long one replica may be silent before the others are asked as well.
+/// How long to wait for one replica before the request is also sent to the other replicas.
 const HEDGE_AFTER: Duration = Duration::from_secs(2);
-/// Connections that are kept. Hints may name any address between two maps, but 256 shards of nine replicas each have fewer.
+/// Maximum number of cached connections. Between two map updates, leader hints may name arbitrary addresses,
+/// but even 256 shards with nine replicas each need fewer connections than this.
 const CLIENTS_MAX: usize = 4096;
 
 /// Sends steps to the leaders of the shards. Cheap to clone.
@@ -43,7 +45,7 @@ pub struct ShardClient {
 
 #[derive(Debug, Default)]
 struct Known {
-    /// The latest map that was taken in.
+    /// The most recent cluster map that was applied.
     map: Arc<pb::ClusterMapReply>,
     /// One connection for each address, shared by its shards.
     clients: BTreeMap<String, ShardHost>,
@@ -56,15 +58,17 @@ impl ShardClient {
         ShardClient { map, clock, cluster, secret, asker, patience, known: Arc::default() }
     }
 
+    /// Sends `op` to the leader of `shard`.
+    ///
     /// # Errors
-    /// Why no answer has come `within` that time.
+    /// Returns the reason if no reply arrives in the time given by `within`.
     pub async fn call(
         &self,
         shard: ShardId,
         op: Op,
         within: Duration,
     ) -> Result<Result<Answer, pb::Error>, String> {
-        // The leaders are those of the latest map, or newer.
+        // Apply the latest map, so that the cached leaders are at least as recent as that map.
         drop(self.known());
         let limits = RequestLimits { retry_for: Duration::ZERO, timeout: within };
         let attempt = |address: Arc<str>, pass_on| self.attempt(shard, address, pass_on, op.clone());
@@ -111,13 +115,13 @@ impl ShardClient {
             .by(reply.header)
     }
 
-    /// What is known, by the latest map.
+    /// Locks the cached state, after updating it from the latest cluster map.
     fn known(&self) -> MutexGuard<'_, Known> {
         let map = self.map.get();
         let mut known = self.known.lock();
         if !Arc::ptr_eq(&known.map, &map) {
             self.asker.leaders(|leaders| leaders.follow(&map, self.asker.now()));
-            // Connections to hosts that are gone are closed.
+            // Close the connections to hosts that are no longer in the map.
             known.clients.retain(|address, _| map.stores.iter().any(|store| store.address == *address));
             known.map = map;
         }
@@ -137,7 +141,8 @@ impl ShardClient {
     }
 }
 
-/// The connection to one host of shards. Steps share a stream, because a call of gRPC costs more CPU than a step.
+/// The connection to one shard host. Steps share a stream, because a separate gRPC call costs more CPU than
+/// the step itself.
 #[derive(Debug, Clone)]
 struct ShardHost {
     channel: Channel,
@@ -150,10 +155,11 @@ impl ShardHost {
         ShardHost { channel, calls }
     }
 
-    /// Sends a step. The caller limits the time.
+    /// Sends a step. The caller is responsible for the timeout.
     ///
-    /// A step never waits for the stream to open or to have room, so one that was abandoned is not sent later (XD-10). It takes an
-    /// ordinary call instead, as all steps do to hosts of 0.1.0 and 0.2.0, which have no such stream.
+    /// A step never waits for the stream to open or to have capacity, so an abandoned step is never sent
+    /// later (XD-10). The step uses an ordinary call instead. So do all steps sent to hosts that run 0.1.0 or
+    /// 0.2.0, which have no such stream.
     async fn call(&self, request: pb::ShardRequest) -> Result<pb::ShardReply, Status> {
         if let Some(reply) = self.calls.call(&request).await? {
             metrics::counter!("eggs_crossdir_joint_steps_total").increment(1);
@@ -174,7 +180,8 @@ mod tests {
 
     use super::*;
 
-    /// Has the services of 0.1.0. The time in each reply is the shard of its request.
+    /// A mock host that offers only the services of 0.1.0. Each reply echoes the request's shard number in
+    /// its time field.
     struct EarlierHost;
 
     #[tonic::async_trait]
@@ -192,7 +199,7 @@ mod tests {
         let host = ShardHost::new(channel::connect(&address, None).unwrap());
         let routes = server::grpc(ShardServiceServer::new(EarlierHost));
         tokio::spawn(server::serve(listener, routes, CancellationToken::new()));
-        // These are enough steps for an attempt to open the stream.
+        // Send enough steps to trigger an attempt to open the stream.
         for shard in 0..32 {
             let reply = host.call(pb::ShardRequest { shard, ..Default::default() }).await.unwrap();
             assert_eq!(reply.header.unwrap().time, u64::from(shard));

@@ -1,4 +1,5 @@
-//! Request handling that all services share: it waits for consensus, says why no answer came, and records metrics.
+//! Request handling shared by all services: waiting for consensus, explaining why a request got no answer,
+//! and recording metrics.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -17,16 +18,18 @@ use crate::relay::Relay;
 /// Why consensus has not answered a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Unanswered {
-    /// This store does not lead the group. `leader` is the HOST:PORT of the store that does, as far as it is known here. `why` says
-    /// why none does.
+    /// This store does not lead the group. `leader` is the HOST:PORT of the leader, if this store knows it.
+    /// `why` explains why the group has no leader.
     NotLeader {
         leader: String,
         why: Option<String>,
     },
-    /// The replicas do not agree in time, for this reason. The operation may still happen. If the client repeats it, it happens only once.
+    /// The replicas did not agree in time, for the given reason. The operation may still take effect. If the
+    /// client retries it, it takes effect only once.
     NotAgreed(String),
     Busy,
-    /// The store makes progress, but this bulk write has not got its turn. The client waits for it without a limit (CL-35).
+    /// The store is making progress, but this bulk write has not been admitted yet. The client keeps waiting
+    /// without a time limit (CL-35).
     Overloaded,
     Stopping,
     Storage(String),
@@ -49,14 +52,14 @@ impl From<ConsensusError> for Unanswered {
 /// The settings that differ between the shells of the services.
 #[derive(Debug, Clone, Copy)]
 pub struct ShellOptions {
-    /// A request is answered with an error if the replicas have not agreed by then, unless this store leads the group and reaches a quorum.
-    /// In that case the group is only slow, and the request waits for up to [`SLOW_HOST_MAX`].
+    /// How long a request waits for the replicas to agree before it fails. If this store leads the group and
+    /// reaches a quorum, the group is merely slow, and the request waits for up to [`SLOW_HOST_MAX`] instead.
     pub agree_max: Duration,
-    /// The answer to a request that consensus has not answered.
+    /// Builds the error reply for a request that consensus did not answer.
     pub refusal: fn(GroupId, Unanswered) -> pb::Error,
 }
 
-/// What all requests to a service need. Cheap to clone.
+/// State shared by all request handlers of a service. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Shell {
     pub consensus: Handle,
@@ -77,7 +80,7 @@ impl Shell {
         Shell { consensus, quorum, relay: Arc::new(relay), meter, options }
     }
 
-    /// The beginning of every reply.
+    /// Returns the header for a reply.
     pub fn header(&self) -> Option<pb::ReplyHeader> {
         Some(pb::ReplyHeader {
             version: PROTOCOL_VERSION,
@@ -107,8 +110,8 @@ impl Shell {
         }
     }
 
-    /// Returns the refusal of an overdue request, once there is no point in waiting any longer. Refusing it earlier would waste the work
-    /// that is under way, and the caller would send it again.
+    /// Waits until there is no point in waiting for an overdue request any longer, then returns its error.
+    /// Failing earlier would waste the work in progress, and the caller would send the request again.
     fn wait_while_slow(&self, group: GroupId) -> BoxFuture<'_, pb::Error> {
         Box::pin(async move {
             let ShellOptions { agree_max, refusal } = self.options;
@@ -125,7 +128,7 @@ impl Shell {
         })
     }
 
-    /// Answers a request for the logs or a snapshot, whose first group is `group`.
+    /// Handles a request to read logs or a snapshot. `group` is the first group in the request.
     pub fn read_log(
         &self,
         group: GroupId,
@@ -134,7 +137,7 @@ impl Shell {
         Box::pin(self.agreed(group, self.consensus.read_log(group, op)))
     }
 
-    /// The refusal of a request for a group that is not led here.
+    /// Returns the error for a request to a group that this store does not lead.
     pub fn not_leader(&self, group: GroupId) -> BoxFuture<'_, pb::Error> {
         self.refusal(group, ConsensusError::NotLeader { leader: None })
     }
@@ -149,17 +152,18 @@ impl Shell {
         })
     }
 
-    /// Names the leader, if it is known here, or says why there is none.
+    /// Returns a `NotLeader` reason with the leader's address if it is known, or with an explanation of why
+    /// there is no leader.
     async fn leader(&self, group: GroupId, leader: Option<String>) -> Unanswered {
         let leader = leader.or_else(|| self.consensus.leader_address(group)).unwrap_or_default();
-        // If the replica here does not hear the leader, the leader in the map is out of date.
+        // If the local replica has no contact with the leader, the leader in the map is out of date.
         let is_heard = !leader.is_empty() && self.consensus.hears_leader(group);
         let why = if is_heard { None } else { self.quorum.unled(group).await };
         Unanswered::NotLeader { leader, why }
     }
 }
 
-/// A request that is being answered, for a histogram with the labels `op` and `outcome`.
+/// Measures the duration of a request, for a histogram with the labels `op` and `outcome`.
 #[derive(Debug)]
 pub struct Measured<'a> {
     meter: Option<&'a Meter>,
@@ -169,12 +173,13 @@ pub struct Measured<'a> {
 }
 
 impl<'a> Measured<'a> {
-    /// `op` is `None` if the request has no operation.
+    /// Starts the measurement. `op` is `None` if the request has no operation.
     pub fn begin(metric: &'static str, op: Option<&'static str>) -> Self {
         Measured { meter: None, metric, op: op.unwrap_or("none"), started: Instant::now() }
     }
 
-    /// Counts it for the cluster's history too, if `is_counted`. That is for what users wait for, not for the cluster's own work.
+    /// Also records the request in the cluster's history if `is_counted` is true. Only requests that users
+    /// wait for should be counted, not the cluster's internal work.
     #[must_use]
     pub fn in_history(self, shell: &'a Shell, is_counted: bool) -> Self {
         Measured { meter: is_counted.then_some(&shell.meter), ..self }

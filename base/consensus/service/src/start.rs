@@ -1,4 +1,4 @@
-//! Opens the consensus of a data directory, and deals with a damaged log.
+//! Opens the consensus state in a data directory, and handles a damaged log.
 
 use std::path::PathBuf;
 
@@ -8,14 +8,14 @@ use eggs_daemon::directory::DirectoryError;
 use eggs_daemon::registry::{JoinError, RegistryCallError};
 use eggs_machine::Machine;
 
-/// Why a daemon with replicas cannot start or continue, in one line each.
+/// Why a daemon with replicas cannot start or continue. Each message is one line.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     #[error(transparent)]
     Directory(#[from] DirectoryError),
     #[error("{}: {error}", path.display())]
     Consensus { path: PathBuf, error: ConsensusError },
-    /// No other replica has what the log held, as far as is known.
+    /// The log is damaged, and no other replica is known to have its data.
     #[error("the log in {} is damaged ({why}): {advice}", path.display())]
     Damaged { path: PathBuf, why: String, advice: String },
     #[error(transparent)]
@@ -31,20 +31,22 @@ pub enum StartError {
 /// Options for the consensus of a store.
 #[derive(Debug, Clone)]
 pub struct StoreOptions {
-    /// The kind of its directory, in one word; also used in logs and metrics.
+    /// One word for the kind of data directory. Also used in logs and metrics.
     pub name: &'static str,
     pub read_lease: bool,
     pub snapshot_bytes_per_second: u64,
 }
 
-/// Opens the log in `directory` and brings the state up to it. Blocks; must be called within a tokio runtime.
+/// Opens the log in `directory` and applies it to the state. Blocks, and must be called within a tokio
+/// runtime.
 ///
-/// If the log has lost or damaged what it had acknowledged, the store would be a voter that forgets its
-/// promises. If `may_start_empty` allows it, the files are put aside, and the directory continues as a new,
-/// empty store (RE-1).
+/// If acknowledged log entries are lost or damaged, the store must not continue, because it would be a voter
+/// that breaks its promises. If `may_start_empty` allows it, the files are moved aside and the directory
+/// continues as a new, empty store (RE-1).
 ///
 /// # Errors
-/// The advice of `may_start_empty`, in [`StartError::Damaged`]; files that cannot be read or written.
+/// Returns [`StartError::Damaged`] with the advice from `may_start_empty` if the store may not start empty.
+/// Also fails if files cannot be read or written.
 pub fn start<M, Of, On>(
     directory: &mut DataDirectory,
     options: &StoreOptions,

@@ -1,4 +1,4 @@
-//! A store in its cluster: it joins, registers, follows the map and stops.
+//! A store's lifecycle in its cluster: joining, registering, following the cluster map and stopping.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -25,30 +25,32 @@ use crate::relay::Relay;
 use crate::shell::{Shell, ShellOptions};
 use crate::start::{StartError, StoreOptions, start};
 
-/// How long an orderly stop waits for others to take over leadership.
+/// How long a graceful shutdown waits for other stores to take over leadership.
 const HAND_OVER_MAX: Duration = Duration::from_secs(1);
-/// Time between checks whether they have.
+/// Interval between checks of whether all leaderships have been transferred.
 const HAND_OVER_PAUSE: Duration = Duration::from_millis(20);
 
-/// A map that has not changed is passed on again after this time.
+/// Interval at which an unchanged cluster map is passed to consensus again.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(30);
-/// After a kill, the noted time is at most this old, which is less than a leap.
+/// Interval between saves of the clock. After a kill, the saved time is at most this old, which is too little
+/// to count as a clock jump.
 const SAVE_CLOCK_INTERVAL: Duration = Duration::from_secs(30);
-/// How many times in a row a heartbeat is sent early while a change of members makes no progress.
+/// Maximum number of consecutive early heartbeats while a membership change makes no progress.
 const EAGER_BEATS: u32 = 20;
 
-/// What a heartbeat says of the state of the groups that are led here.
+/// The state of the locally led groups, as reported in a heartbeat.
 #[derive(Debug, Clone, Default)]
 pub struct Reported {
     /// How many transactions the coordinator has in flight.
     pub transactions: u32,
-    /// The transactions that take long, the oldest first; at most [`SLOW_TRANSACTIONS_MAX`].
+    /// The slow transactions, oldest first. Holds at most [`SLOW_TRANSACTIONS_MAX`] entries.
     ///
     /// [`SLOW_TRANSACTIONS_MAX`]: eggs_proto::limits::SLOW_TRANSACTIONS_MAX
     pub slow: Vec<pb::TransactionInfo>,
-    /// What each shard has: [`eggs_proto::balance`].
+    /// The weight of each shard. See [`eggs_proto::balance`].
     pub weights: BTreeMap<GroupId, u64>,
-    /// How the spans of each shard are spread, if it knows, and by which disks: see [`pb::LedGroup`].
+    /// How the spans of each shard are spread, for the shards that know. `disks_hash` identifies the disks on
+    /// which the counts are based. See [`pb::LedGroup`].
     pub spans: BTreeMap<GroupId, pb::SpanCounts>,
     pub disks_hash: u64,
 }
@@ -56,17 +58,17 @@ pub struct Reported {
 /// The settings of a store. The registry decides which replicas it has.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// Its data directory; created if missing.
+    /// The store's data directory. Created if missing.
     pub data: PathBuf,
-    /// The machine it runs on. No two replicas of a group share one.
+    /// The name of the machine that the store runs on. No two replicas of a group share a machine.
     pub host: String,
-    /// The cluster's secret, which is shown to shuckle and to the other stores.
+    /// The cluster secret, which authenticates this store to shuckle and to the other stores.
     pub secret: Secret,
     /// `HOST:PORT` of each known shuckle.
     pub shuckle: Vec<String>,
-    /// Answer reads under a lease.
+    /// Whether a leader may serve reads under a lease.
     pub read_lease: bool,
-    /// For replicas that are new or far behind.
+    /// Rate limit for sending snapshots to replicas that are new or far behind.
     pub snapshot_bytes_per_second: u64,
 }
 
@@ -110,11 +112,12 @@ pub struct Store {
     boot: u64,
     /// Triggers a heartbeat, because the leader or the members of a group have changed.
     news: Arc<Notify>,
-    /// How far changes of members were at the last heartbeat, and for how many heartbeats in a row.
+    /// The progress marker of membership changes at the last heartbeat, and the number of consecutive
+    /// heartbeats for which it has not changed.
     changing: Mutex<(Option<u64>, u32)>,
 }
 
-/// The cluster, once a store is part of it.
+/// A store's connection to the cluster that it has joined.
 #[derive(Debug, Clone)]
 pub struct Joined {
     pub registry: Registry,
@@ -128,12 +131,12 @@ impl Joined {
 }
 
 impl Store {
-    /// Opens the data directory and brings every replica up to its log. Blocks; must be called within a tokio
-    /// runtime, on a thread that may block.
+    /// Opens the data directory and applies each replica's log to its state. Blocks, and must be called
+    /// within a tokio runtime, on a thread that may block.
     ///
     /// # Errors
-    /// A directory that is not ours, a log that cannot be read, or a damaged log if no other replica has what
-    /// it held.
+    /// Fails if the directory does not belong to this service, if the log cannot be read, or if the log is
+    /// damaged and no other replica has its data.
     pub fn open<M, Of, On>(settings: Settings, machine_of: Of, on_event: On) -> Result<Store, StartError>
     where
         M: Machine + Send + 'static,
@@ -157,7 +160,8 @@ impl Store {
         secret.gate().learn_level(directory.closed_below());
         let store = directory.store();
         let may_start_empty = || match &shuckle[..] {
-            // The registry itself or a lone `up`, without peers: no other store can have a copy.
+            // This is a registry without peers, or `eggsctl up` on a single host, so no other store can have
+            // a copy.
             [_] if kind == pb::StoreKind::StoreShuckle || is_of_up(&data) => Err(others::NO_OTHER.to_owned()),
             _ => {
                 tokio::runtime::Handle::current().block_on(others::have_it(store, &shuckle, &secret, cluster))
@@ -196,33 +200,34 @@ impl Store {
         &self.handle
     }
 
-    /// The cluster, as soon as it is known.
+    /// Returns the cell that holds the cluster id once it is known.
     pub fn cluster(&self) -> &Arc<OnceLock<ClusterId>> {
         &self.cluster
     }
 
-    /// Explains why groups make no progress.
+    /// Returns the helper that explains why groups make no progress.
     pub fn quorum(&self) -> &Arc<Quorum> {
         &self.quorum
     }
 
-    /// Counts the requests of each shard for the heartbeats.
+    /// Returns the per-shard request counters, which are reported in heartbeats.
     pub fn loads(&self) -> &Arc<Loads> {
         &self.loads
     }
 
-    /// For the handler of its service.
+    /// Creates the `Shell` for the request handler of this store's service.
     pub fn shell(&self, options: ShellOptions) -> Shell {
         let relay = Relay::new(self.handle.clone(), self.secret.clone(), self.name);
         Shell::new(self.handle.clone(), Arc::clone(&self.quorum), relay, Arc::clone(&self.meter), options)
     }
 
-    /// Answers the other stores; belongs into the one call of `peer_streams` for the port.
+    /// Returns the handler for messages from other stores. Pass it to the port's single call of
+    /// `peer_streams`.
     pub fn peers(&self) -> PeerHandler {
         self.handle.peers()
     }
 
-    /// An error says why the store is not healthy.
+    /// Checks the store's health, and returns the reason as an error if it is unhealthy.
     pub fn health(&self) -> Result<(), String> {
         if self.cluster.get().is_none() {
             return Err("not joined a cluster yet".to_owned());
@@ -238,7 +243,7 @@ impl Store {
     /// was cancelled first.
     ///
     /// # Errors
-    /// Problems that no retry solves.
+    /// Fails only on problems that retrying cannot solve.
     pub fn join<'a>(
         &'a self,
         with_keys: bool,
@@ -258,11 +263,11 @@ impl Store {
         })
     }
 
-    /// Makes the store part of a cluster that is already known, and that has switched to `level`. The registry
-    /// needs this for its own store, because it founds the cluster.
+    /// Joins a cluster whose id is already known and which has switched to the feature level `level`. The
+    /// registry uses this for its own store, because it creates the cluster.
     ///
     /// # Errors
-    /// The directory belongs to another cluster, or cannot be written.
+    /// Fails if the directory belongs to another cluster or cannot be written.
     pub fn claim(&self, cluster: ClusterId, level: u32) -> Result<(), StartError> {
         self.directory.lock().claim(cluster)?;
         self.directory.lock().close_below(level)?;
@@ -272,7 +277,7 @@ impl Store {
         Ok(())
     }
 
-    /// Lets the port of this store speak TLS with other hosts, which reach it at `advertised`.
+    /// Enables TLS on this store's port for other hosts, which reach it at `advertised`.
     pub fn encrypted(&self, routes: Routes, advertised: &str) -> Routes {
         routes.encrypted(&self.secret, &self.cluster, advertised)
     }
@@ -282,11 +287,11 @@ impl Store {
         self.handle.addresses(vec![(self.handle.store(), advertised.to_owned())]);
     }
 
-    /// Registers as `advertised`, and then reports the store's state and does what the map says, until
-    /// `stop`. Then it hands over what it leads.
+    /// Registers under the address `advertised`, then sends heartbeats and follows the cluster map until
+    /// `stop` is cancelled. Transfers its leaderships before it returns.
     ///
     /// # Errors
-    /// Problems that no retry solves, and a consensus thread that has stopped.
+    /// Fails on problems that retrying cannot solve, or if the consensus thread has stopped.
     pub fn serve<'a>(
         &'a self,
         joined: &'a Joined,
@@ -333,7 +338,8 @@ impl Store {
         }
     }
 
-    /// Does what each map says, and repeats it at intervals, because a replica may exist now that did not before.
+    /// Applies each new cluster map. Also reapplies the current map periodically, because a replica may have
+    /// been created in the meantime.
     async fn follow(&self, mut map: MapWatch) {
         loop {
             match tokio::time::timeout(REPEAT_INTERVAL, map.changed()).await {
@@ -347,8 +353,9 @@ impl Store {
         }
     }
 
-    /// Closes the directory to older programs when the whole cluster has the new version. The groups do nothing new before all
-    /// stores have said that they have done this, so a store that goes back until then finds nothing that it does not know.
+    /// Prevents older versions from opening the directory once the whole cluster runs the new version. Groups
+    /// use no new features until all stores have reported this step, so a store that is downgraded before
+    /// then finds no data that it cannot read.
     fn close_to_older(&self, map: &pb::ClusterMapReply) {
         let closed = self.directory.lock().close_below(level::of_cluster(map));
         match closed {
@@ -358,7 +365,7 @@ impl Store {
         }
     }
 
-    /// Finishes what was accepted and makes the state durable. Blocks until that is done.
+    /// Finishes the accepted requests and makes the state durable. Blocks until that is done.
     pub fn stop(self) {
         self.runner.stop();
     }
@@ -374,8 +381,9 @@ impl Store {
             pb::LedGroup { spans, disks_hash, requests, busiest_directory, ..led(status, weight) }
         });
         let led: Vec<pb::LedGroup> = led.collect();
-        // Until the members are the wanted ones, others wait for each step, so the next heartbeat follows at
-        // once. The early heartbeats stop if the change makes no progress for long.
+        // Other hosts wait for each step of a membership change, so send the next heartbeat immediately until
+        // the members are the wanted ones. These early heartbeats stop if the change makes no progress for a
+        // long time.
         let mark = changing(&led, &map.get());
         let mut last = self.changing.lock();
         *last = if mark == last.0 { (mark, last.1.saturating_add(1)) } else { (mark, 0) };
@@ -413,7 +421,8 @@ impl Store {
         })
     }
 
-    /// Hands over leadership, so that the others need not first notice that this store is gone.
+    /// Transfers this store's leaderships, so that the other replicas do not first have to detect that it has
+    /// stopped.
     async fn hand_over(&self) {
         let leads = |status: &GroupStatus| status.leader && status.membership.voters.len() > 1;
         if !self.handle.status().await.iter().any(leads) {
@@ -440,7 +449,8 @@ fn name(kind: pb::StoreKind) -> &'static str {
     }
 }
 
-/// Describes a clock that is too far from the others' to lead.
+/// Returns a description of the problem if the clock is too far from the other hosts' clocks for this store
+/// to lead.
 fn clock_problem(offset_ns: i64) -> Option<String> {
     let off = Duration::from_nanos(offset_ns.unsigned_abs());
     if off <= CLOCK_OFFSET_MAX {
@@ -450,8 +460,9 @@ fn clock_problem(offset_ns: i64) -> Option<String> {
     Some(format!("its clock is {} ms {side} the other hosts', so it does not lead", off.as_millis()))
 }
 
-/// A number that changes with every step of the groups led here whose members are not the wanted ones, or not
-/// those that the map knows. `None` if there are no such groups.
+/// Returns a progress marker for the locally led groups whose members differ from the wanted members or from
+/// those in the map. The marker changes with every step of a membership change. Returns `None` if there are
+/// no such groups.
 fn changing(led: &[pb::LedGroup], map: &pb::ClusterMapReply) -> Option<u64> {
     let differs = |led: &&pb::LedGroup| {
         let place = map.groups.iter().find(|place| place.group == led.group);
@@ -468,7 +479,8 @@ fn changing(led: &[pb::LedGroup], map: &pb::ClusterMapReply) -> Option<u64> {
     })
 }
 
-/// Whether `eggsctl up` runs this store as its only host. It then names the registries of all other hosts, if there are any.
+/// Returns whether a running `eggsctl up` owns this store. If so, its list of registries includes those of
+/// all other hosts, so a single entry means a single host.
 fn is_of_up(store: &Path) -> bool {
     store.parent().is_some_and(|above| {
         DataDirectory::peek(above, "embedded").is_ok_and(|cluster| cluster.is_some())

@@ -1,32 +1,35 @@
-//! Bulk writes wait here, in the order in which they came, until the store has room for them (CS-11).
+//! The FIFO queue in which bulk writes wait until the store has capacity for them (CS-11).
 //!
-//! Only a few are on their way at a time. So a small write finds short queues, and a turn stays short however many callers import.
+//! Only a few bulk writes are in flight at a time. This keeps the queues short for small writes, and keeps
+//! turns short no matter how many callers are importing data.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use eggs_consensus_core::GroupId;
 
-/// Bulk writes that are proposed and not answered: for each core, and for one group. More than one, so that the next is replicated
-/// while one is applied.
+/// Maximum number of bulk writes in flight (proposed but not yet answered), per core and per group. More than
+/// one is allowed, so that the next write is replicated while the previous one is applied.
 const FLYING_PER_CORE: usize = 4;
 const FLYING_PER_GROUP: usize = 4;
-/// A write that has waited this long is answered, so that its caller does not take the silence for a failure.
+/// Maximum time that a write waits in the queue. It is then rejected, so that its caller does not mistake the
+/// lack of a reply for a failure.
 const WAIT_MAX: Duration = Duration::from_secs(2);
-/// If no bulk write was answered for this long, the store is stuck rather than busy. A long snapshot can hold up its group.
+/// If no bulk write has completed for this long, the store is considered stuck rather than busy. The limit is
+/// generous because a long snapshot can hold up its group.
 const STUCK_AFTER: Duration = Duration::from_secs(300);
-/// A write that comes this soon after one was turned away may be the same one again.
+/// A write that arrives within this time after another was rejected as overdue may be a retry of that write.
 const REPEATED_WITHIN: Duration = Duration::from_secs(30);
-/// Further writes are turned away at once.
+/// Maximum number of queued writes. Further writes are rejected immediately.
 const WAITING_MAX: usize = 1024;
 
 pub(super) struct Bulk<W> {
     flying_max: usize,
     waiting: VecDeque<(Instant, GroupId, W)>,
     flying: BTreeMap<GroupId, usize>,
-    /// When a write was last answered, or the first one came.
+    /// When a write last completed, or when the first write arrived after an idle period.
     progress_at: Instant,
-    /// When a write has last waited too long.
+    /// When a write was last rejected for having waited too long.
     overdue_at: Option<Instant>,
 }
 
@@ -42,12 +45,13 @@ impl<W> Bulk<W> {
         }
     }
 
-    /// Returns the write if there is no room for it.
+    /// Queues a write. Returns the write as an error if the queue is full.
     pub(super) fn push(&mut self, group: GroupId, write: W, now: Instant) -> Result<(), W> {
         if self.waiting.len() >= WAITING_MAX {
             return Err(write);
         }
-        // A repetition is no progress. Otherwise the only writer of a stuck store would be told to wait for ever.
+        // A retry does not count as progress. Otherwise the only writer of a stuck store would be told to
+        // wait forever.
         let may_be_repeated = self.overdue_at.is_some_and(|at| now < at + REPEATED_WITHIN);
         if self.waiting.is_empty() && self.flying.is_empty() && !may_be_repeated {
             self.progress_at = now;
@@ -56,7 +60,8 @@ impl<W> Bulk<W> {
         Ok(())
     }
 
-    /// Where the first write is that may be proposed now. `is_behind`: a group must catch up first.
+    /// Returns the queue index of the first write that may be proposed now. Skips groups for which
+    /// `is_behind` returns true, because they must catch up first.
     fn position(&self, is_behind: impl Fn(GroupId) -> bool) -> Option<usize> {
         if self.waiting.is_empty() || self.flying.values().sum::<usize>() >= self.flying_max {
             return None;
@@ -83,7 +88,7 @@ impl<W> Bulk<W> {
         self.flying.extend(flying.map(|flying| (group, flying - 1)));
     }
 
-    /// When the first write will have waited too long.
+    /// Returns when the oldest queued write becomes overdue.
     pub(super) fn due(&self) -> Option<Instant> {
         self.waiting.front().map(|&(since, ..)| since + WAIT_MAX)
     }

@@ -1,14 +1,15 @@
-//! Where the state of the consensus thread is while the thread is idle, or waits for the disk of its log.
+//! Holds the state of the consensus thread while the thread is idle or is waiting for a log write.
 //!
-//! A brief read then runs on the thread that asks for it. To wake the consensus thread, and to be woken by it, would
-//! take several times as long as the read.
+//! During that time, a brief read runs directly on the caller's thread. Waking the consensus thread and being
+//! woken by it would take several times as long as the read itself.
 
 use parking_lot::Mutex;
 
 use super::EventLoop;
 use crate::message::Message;
 
-/// Empty while the thread is awake. A read that panics changes nothing, so the state stays good.
+/// The parked state of the consensus thread. Empty while the thread is awake. Reads change nothing, so the
+/// state remains valid even if a read panics.
 pub(crate) struct IdleState(Mutex<Option<Box<EventLoop>>>);
 
 impl IdleState {
@@ -16,17 +17,18 @@ impl IdleState {
         IdleState(Mutex::new(None))
     }
 
-    /// The thread is about to wait.
+    /// Parks the event loop's state. The consensus thread calls this before it waits.
     pub(crate) fn leave(&self, event_loop: Box<EventLoop>) {
         *self.0.lock() = Some(event_loop);
     }
 
-    /// The thread is awake again. Waits for the read that is running.
+    /// Takes the state back when the consensus thread wakes up. Blocks until any running read has finished.
     pub(crate) fn take(&self) -> Option<Box<EventLoop>> {
         self.0.lock().take()
     }
 
-    /// Reads without the consensus thread, and returns whether that must be woken. `Err`: the thread is awake, or another caller reads.
+    /// Runs a read on the caller's thread, and returns whether the consensus thread must be woken. Returns
+    /// the request as an error if the consensus thread is awake or another caller is reading.
     pub(crate) fn read(&self, request: Message) -> Result<bool, Message> {
         match self.0.try_lock().as_deref_mut() {
             Some(Some(event_loop)) => Ok(event_loop.read_while_idle(request)),

@@ -1,4 +1,4 @@
-//! Passes reads of the logs to the replicas, and their replies back to the callers.
+//! Passes log read requests to the replicas, and their replies back to the callers.
 
 use eggs_consensus_core::log_reads::LogAnswer;
 use eggs_consensus_core::{GroupError, GroupId, ProposeError};
@@ -7,7 +7,8 @@ use eggs_proto::pb;
 use super::EventLoop;
 use crate::message::LogReader;
 
-/// One for each place, so that all of them keep up with long turns.
+/// Maximum number of log reads answered per turn. This allows one for each place (backup destination), so
+/// that all places keep up even when turns are long.
 const ANSWERS_PER_TURN: usize = 4;
 
 impl EventLoop {
@@ -22,7 +23,8 @@ impl EventLoop {
         }
     }
 
-    /// This comes after the answers of a turn, so that they do not wait for it.
+    /// Answers pending log reads. Runs after the turn's other replies have been sent, so that it does not
+    /// delay them.
     pub(super) fn answer_log_reads(&mut self) -> Result<(), GroupError> {
         let now = self.now();
         for _ in 0..ANSWERS_PER_TURN {

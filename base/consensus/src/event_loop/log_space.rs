@@ -1,13 +1,14 @@
-//! Keeps the log near its limit, and does what [`Freeing`] says when the disk is tight. It has new snapshots taken and the logs
-//! of groups cut, and gives back space in a thread of its own.
+//! Keeps the log near its size limit, and carries out the steps that [`Freeing`] chooses when the disk is low
+//! on space. Requests new snapshots and log truncations, and reclaims space in a separate thread.
 //!
-//! A group takes a snapshot, and its log is cut, when the log has outgrown the last snapshot by some
-//! megabytes. Hundreds of groups that write a little each would make a log of gigabytes before that. So when
-//! the log gets too long, their logs are cut earlier, all in a row. Only then is space given back, because
-//! raft-engine moves old entries that are still needed out of the way.
+//! Normally a group takes a snapshot and truncates its log when the log has outgrown the last snapshot by
+//! some megabytes. With hundreds of groups that each write a little, the shared log would reach gigabytes
+//! before that happens. So when the log gets too long, the groups' logs are truncated early, all in one
+//! batch. Space is reclaimed only afterwards, because raft-engine has to rewrite the old entries that are
+//! still needed.
 //!
-//! Entries that are held for backups come on top of the limit, and have one of their own. Neither a snapshot nor a move would free them,
-//! so they do not count when the log is compared with its limit.
+//! Entries that are held for backups have a separate limit, in addition to the log's limit. Neither a
+//! snapshot nor a rewrite would free them, so they do not count when the log is compared with its limit.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -21,50 +22,56 @@ use crate::open::FileReplicas;
 use crate::space::{Space, bytes_below};
 use crate::state_files;
 
-/// The limit is at least this part of the snapshots. The log then has about a quarter of their bytes, and they cost the same for each byte
-/// of it, however large they are.
+/// The log's limit is at least the total snapshot size divided by this number. The log then has about a
+/// quarter of the snapshots' bytes, and the snapshot cost per byte of log stays constant, however large the
+/// snapshots are.
 const SNAPSHOTS_SHARE: u64 = 16;
-/// Space is given back when `1 / PURGE_EVERY_SHARE` of the log's limit was written since the last time, or
-/// when logs were cut.
+/// Space is reclaimed when `1 / PURGE_EVERY_SHARE` of the log's limit has been written since the last purge,
+/// or when logs were truncated.
 const PURGE_EVERY_SHARE: u64 = 32;
-/// While cuts are on their way, giving back space waits for them until this many times the limit was written:
-/// raft-engine would copy all that is not cut yet of groups with few entries, however large these are.
+/// While truncations are pending, a purge waits for them until this multiple of the log's limit has been
+/// written. Otherwise raft-engine would copy all untruncated entries of groups that have few entries, however
+/// large those entries are.
 const WAIT_FOR_CUTS: u64 = 2;
-/// Up to this many times the limit is held for backups: 10 s of 14,000 files a second, with 4 KiB inline in each, are 570 MB.
+/// Maximum size of the entries held for backups, as a multiple of the log's limit. For scale, 10 s of 14,000
+/// files per second with 4 KiB of inline data each is 570 MB.
 const HELD_LIMITS: u64 = 4;
-/// This soon after a start, the logs of all groups are shortened if they are too long, however little was
-/// written: the last run may have ended before it was time.
+/// Time after startup at which the logs of all groups are shortened if they are too long, however little has
+/// been written. The previous run may have ended before shortening was due.
 const SHORTEN_AFTER: Duration = Duration::from_secs(60);
-/// The free space and the log are looked at before a turn, but at most this often.
+/// Minimum interval between checks of the free space and the log size. The checks run before a turn.
 const LOOK_INTERVAL: Duration = Duration::from_millis(20);
-/// The files are added up this long after something was written, and this often while space is being freed.
+/// Delay after a write before the store's files are measured. Also the interval between measurements while
+/// space is being freed.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) struct LogSpace {
     space: Arc<Space>,
     freeing: Freeing,
-    /// When the files were last added up.
+    /// Total size of the snapshots at the last measurement.
     snapshot_bytes: u64,
     looked: Instant,
-    /// When the files were last added up, and [`changes`] by then; `None` if there is more to do anyway.
+    /// When the files were last measured, and the value of [`changes`] at that time. The value is `None` if
+    /// another measurement is needed even without changes.
     measured: (Instant, Option<u64>),
     purging: Option<JoinHandle<()>>,
-    /// The most that was held since space was last given back. The files may still have it.
+    /// The peak number of bytes held for backups since the last purge. The log files may still contain that
+    /// much.
     held_most: u64,
-    /// Bytes written, and [`cuts`], when space was last given back.
+    /// The number of bytes written, and the value of [`cuts`], at the last purge.
     purged_at: (u64, u64),
     started: Instant,
-    /// Bytes written when the logs of all groups were last shortened, and how many times logs will have been
-    /// cut when that is done.
+    /// The number of bytes written when the logs of all groups were last shortened, and the truncation count
+    /// that will be reached when that shortening is complete.
     shortened_at: Option<(u64, u64)>,
 }
 
-/// How many times logs were cut, at a snapshot or later.
+/// Returns how many times logs have been truncated, either at a snapshot or later.
 fn cuts(replicas: &FileReplicas) -> u64 {
     replicas.truncations() + replicas.releases()
 }
 
-/// A number that grows when the log is written or cut.
+/// Returns a counter that increases whenever the log is written or truncated.
 fn changes(replicas: &FileReplicas) -> u64 {
     replicas.log().written_bytes() + cuts(replicas)
 }
@@ -93,7 +100,8 @@ impl LogSpace {
         self.space.record_metrics(labels);
     }
 
-    /// When [`LogSpace::look`] has something to do without a turn. `now` is the monotonic time of the replicas.
+    /// Returns when [`LogSpace::check`] must next be called even if no turn runs. `now` is the monotonic time
+    /// of the replicas.
     pub(crate) fn due(&self, replicas: &FileReplicas, now: Duration) -> Option<Instant> {
         let release = replicas
             .held_until()
@@ -105,8 +113,9 @@ impl LogSpace {
         (self.measured.1 != Some(changes(replicas))).then(|| self.measured.0 + MEASURE_INTERVAL)
     }
 
-    /// Call this before a turn, and when it is due. `now` is the monotonic time of the replicas. Returns whether the state must be
-    /// rebuilt.
+    /// Checks the free space and the log size, and frees space if needed. Call this before each turn and at
+    /// the time that `due` returns. `now` is the monotonic time of the replicas. Returns whether the state
+    /// must be rebuilt.
     pub(crate) fn look(&mut self, replicas: &mut FileReplicas, name: &str, now: Duration) -> bool {
         let is_due = self.measure_at(replicas).is_some_and(|at| at <= Instant::now());
         if !is_due && self.looked.elapsed() < LOOK_INTERVAL {
@@ -122,14 +131,14 @@ impl LogSpace {
             self.snapshot_bytes = replicas.needs().snapshot_bytes;
         }
         if replicas.starting() > 0 {
-            // What the other groups need is not known yet.
+            // The space requirements of the groups that are still starting are not known yet.
             self.measured.1 = None;
             return false;
         }
         let is_freeing = disk.is_tight() || self.freeing.goes_on();
         let grown_limit = if is_freeing { 1 } else { self.snapshot_bytes / SNAPSHOTS_SHARE };
         let limit = replicas.log().limit.max(grown_limit).max(1);
-        // This comes before the remedies, which do not expect to move held entries.
+        // Set the hold limit before applying remedies, which do not expect to rewrite held entries.
         replicas.hold_at_most(if is_freeing { 0 } else { HELD_LIMITS * limit }, now);
         let held = replicas.held_bytes();
         self.held_most = self.held_most.max(held);
@@ -160,9 +169,10 @@ impl LogSpace {
         let due = grown >= limit / PURGE_EVERY_SHARE || cuts(replicas) != self.purged_at.1;
         let cut = self.shortened_at.map_or(0, |(_, cut)| cut);
         let early = truncations < cut && grown < WAIT_FOR_CUTS * limit;
-        // Entries that were moved count only once most of them are not needed, or else all others would be moved early too.
+        // Rewritten entries count only once most of them are no longer needed. Otherwise all other entries
+        // would be rewritten early too.
         let is_long = || appended >= limit + held || log >= limit.max(3 * replicas.needs().log_bytes) + held;
-        // On a full disk there may be no room for what is moved.
+        // A full disk may have no space for the entries that a purge rewrites.
         if due && !early && !self.space.is_full() && self.purging.is_none() && is_long() {
             self.purge(replicas, name, false);
         }
@@ -180,7 +190,7 @@ impl LogSpace {
         self.purging = purging.ok();
     }
 
-    /// Waits for the purge that is under way, and forgets the counts of this log.
+    /// Waits for any purge in progress, and resets the counters that refer to the current log.
     pub(crate) fn finish(&mut self) {
         (self.purged_at, self.shortened_at) = ((0, 0), None);
         self.freeing.forget_truncations();

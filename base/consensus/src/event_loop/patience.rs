@@ -1,9 +1,10 @@
 //! Gives elections more time on a host that is short of CPU (CS-5).
 //!
-//! Messages of peers come through the async runtime. If they wait there while ticks go on, leaders seem silent, and their elections make
-//! more messages. With hundreds of groups, that never ends. So for a while after a group has lost its leader or a peer's heartbeat is late,
-//! a tick passes only when the runtime has caught up with the one before. At other times no tick is held, because the heartbeats of a
-//! busy leader need them.
+//! Messages from peers arrive through the async runtime. If they are delayed there while ticks continue,
+//! leaders appear unresponsive, and the resulting elections produce even more messages. With hundreds of
+//! groups, this cycle never ends. So for a while after a group has lost its leader or a peer's heartbeat is
+//! late, a tick is delivered only if the runtime has caught up since the previous tick. At other times no
+//! tick is held back, because a busy leader needs ticks to send its heartbeats.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -13,13 +14,17 @@ use eggs_proto::StoreId;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
-/// How often a message and its answer wait for the runtime: each is written by one task and read by another.
+/// Number of times that a message and its reply wait for the runtime: each is written by one task and read by
+/// another.
 const WAITS: usize = 4;
-/// For how many ticks it lasts. That is enough to elect leaders, hand them over to the preferred stores, and fall asleep.
+/// Number of ticks for which throttling lasts. This is long enough for groups to elect leaders, transfer
+/// leadership to the preferred stores, and go to sleep.
 const PATIENT_TICKS: usize = 50;
-/// Ticks that are held in a row. The probe may be stuck behind one blocked worker, while the others carry messages.
+/// Maximum number of consecutive ticks that are held back. The probe may be stuck behind one blocked worker
+/// while the other workers still carry messages.
 const HELD_MAX: usize = 9;
-/// Peers send a heartbeat every three ticks, and count as silent after seven.
+/// Time without a message after which a peer is late. Peers send a heartbeat every three ticks, and count as
+/// unresponsive after seven.
 const LATE_AFTER: Duration = TICK.saturating_mul(4);
 
 pub(super) struct Patience {
@@ -28,7 +33,8 @@ pub(super) struct Patience {
     held: usize,
     /// When the last message of each peer arrived. A peer is removed once it is late.
     heard_at: BTreeMap<StoreId, Instant>,
-    /// A task that was started with the last tick, and waits as often as a round trip does.
+    /// A task that was spawned at the last tick, and yields as often as a message round trip does. If it has
+    /// not finished, the runtime is lagging.
     probe: Option<JoinHandle<()>>,
 }
 
@@ -47,7 +53,7 @@ impl Patience {
         self.heard_at.insert(from, came);
     }
 
-    /// Call this when a tick is due. Returns whether it passes.
+    /// Returns whether a tick that is due should be delivered, rather than held back.
     pub(super) fn lets_tick_pass(&mut self, now: Instant) -> bool {
         let peers = self.heard_at.len();
         self.heard_at.retain(|_, came| now.saturating_duration_since(*came) < LATE_AFTER);
@@ -78,7 +84,7 @@ mod tests {
 
     #[test]
     fn ticks_wait_for_the_runtime_after_an_election() {
-        // It runs nothing outside of `block_on`.
+        // This runtime runs tasks only inside `block_on`.
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         let mut patience = Patience::new(runtime.handle().clone());
         let ticks =
@@ -107,7 +113,7 @@ mod tests {
         let passed = (1..=6).map(|tick| patience.lets_tick_pass(came + TICK * tick)).collect::<Vec<_>>();
         assert_eq!(passed, [true, true, true, true, false, false]);
 
-        // While the runtime keeps up, a dead peer holds no tick.
+        // While the runtime keeps up, a dead peer does not cause ticks to be held back.
         for tick in 7..=20 {
             runtime.block_on(patience.probe.as_mut().unwrap()).unwrap();
             assert!(patience.lets_tick_pass(came + TICK * tick));

@@ -1,4 +1,5 @@
-//! Confirms and runs the reads of a turn: a few on the consensus thread, and a crowd on all cores.
+//! Confirms and runs the reads of a turn: on the consensus thread if there are few, and on all cores if there
+//! are many.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,7 +37,7 @@ impl Readable<Box<dyn Reading>> for Groups<'_> {
     }
 
     fn run_all(&mut self, readings: Vec<&mut Box<dyn Reading>>) -> Vec<BTreeSet<GroupId>> {
-        // The reads of a store with one group would only wait for its locks.
+        // In a store with only one group, parallel reads would just contend for that group's locks.
         if readings.len() < CROWD || self.replicas.groups().nth(1).is_none() {
             return readings.into_iter().map(|reading| self.run(reading)).collect();
         }
@@ -52,7 +53,8 @@ fn run(reading: &mut Box<dyn Reading>, look: &dyn Look, shared: &Shared) -> BTre
     views.asked.into_inner()
 }
 
-/// All that reads see of the replicas, which cannot be shared between threads themselves.
+/// The parts of the replicas that reads need. Unlike the replicas themselves, these can be shared between
+/// threads.
 struct Tables<'a>(BTreeMap<GroupId, GroupTable<'a>>);
 
 struct GroupTable<'a> {
@@ -92,7 +94,7 @@ impl Look for Tables<'_> {
 }
 
 impl EventLoop {
-    /// Answers the reads that do not have to wait for confirmations.
+    /// Runs and answers the reads that do not have to wait for a confirmation.
     pub(super) fn go_on(&mut self, reads: Vec<NewRead>) {
         let mut here = Groups { replicas: &mut self.replicas, shared: &self.shared, uptime: self.uptime };
         for ended in self.reads.go_on_together(reads, &mut here) {

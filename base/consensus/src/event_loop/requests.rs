@@ -1,4 +1,5 @@
-//! Takes in the requests of clients: small ones at once, bulk writes as there is room, and those for a group that starts when it serves.
+//! Admits client requests: small ones immediately, bulk writes as capacity allows, and requests for a
+//! starting group once that group is ready.
 
 use std::time::Instant;
 
@@ -12,14 +13,17 @@ use crate::message::{Message, Write};
 use crate::reads::READS_MAX;
 use crate::views::Views;
 
-/// Requests that are taken in before a turn, to bound its length.
+/// Maximum number of requests admitted before a turn, to bound the turn's duration.
 const REQUESTS_PER_TURN: usize = 512;
-/// No further bulk write is taken in before a turn once they have this many bytes.
+/// Byte budget for the bulk writes of one turn. Once it is reached, further bulk writes wait for the next
+/// turn.
 const BULK_BYTES_PER_TURN: usize = 64 << 10;
-/// Requests that wait for groups to start. Further ones are answered as if the group had no leader.
+/// Maximum number of requests that wait for groups to start. Further requests are answered as if the group
+/// had no leader.
 const EARLY_MAX: usize = 4096;
 
-/// The reads and small writes of a turn. None of them is answered yet, so they may take effect in any order.
+/// The reads and small writes of a turn. None of them has been answered yet, so they may take effect in any
+/// order.
 #[derive(Default)]
 struct Gathered {
     reads: Vec<NewRead>,
@@ -27,7 +31,7 @@ struct Gathered {
 }
 
 impl EventLoop {
-    /// Returns whether there were any.
+    /// Admits the requests for the next turn. Returns whether there were any.
     pub(super) fn take_requests(&mut self) -> bool {
         let taken = self.requests.len().min(REQUESTS_PER_TURN);
         let requests = self.requests.drain(..taken).collect::<Vec<_>>();
@@ -35,7 +39,7 @@ impl EventLoop {
         self.take_bulk() || taken > 0
     }
 
-    /// Returns whether it has proposed any.
+    /// Proposes queued bulk writes and rejects overdue ones. Returns whether any write was proposed.
     fn take_bulk(&mut self) -> bool {
         let mut bytes = 0;
         while bytes < BULK_BYTES_PER_TURN
@@ -97,7 +101,8 @@ impl EventLoop {
         }
     }
 
-    /// Whether a group is still starting here, and no other store is known to lead it.
+    /// Returns whether a request must wait because its group is still starting on this store and no other
+    /// store is known to lead it.
     fn must_wait_for(&self, group: GroupId) -> bool {
         self.replicas.is_starting(group)
             && self.early.len() < EARLY_MAX
@@ -105,7 +110,8 @@ impl EventLoop {
             && self.shared.leader_address(group).is_none()
     }
 
-    /// Has the requests taken in again whose groups have started, and drops those that no caller waits for.
+    /// Requeues the waiting requests whose groups have started, and drops requests whose callers have stopped
+    /// waiting.
     pub(super) fn release_early(&mut self) {
         self.early.retain(|(_, message)| message.is_awaited());
         let started = self.early.extract_if(.., |(group, _)| !self.replicas.is_starting(*group));
@@ -116,7 +122,7 @@ impl EventLoop {
         ConsensusError::NotLeader { leader: self.shared.leader_address(group) }
     }
 
-    /// Counts a request that is refused because too many wait.
+    /// Counts a request that is rejected because too many are waiting, and returns its `Busy` error.
     pub(super) fn busy(&self) -> ConsensusError {
         metrics::counter!("eggs_consensus_busy_total", self.shared.labels.iter()).increment(1);
         ConsensusError::Busy

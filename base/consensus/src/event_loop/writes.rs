@@ -1,4 +1,4 @@
-//! Prepares the writes of a turn, each group's on one core, and then proposes them.
+//! Prepares the writes of a turn, using one core per group, and then proposes them.
 
 use std::collections::BTreeMap;
 
@@ -15,14 +15,14 @@ use crate::message::{Applied, Call, Prepare, Write};
 use crate::sled_state::View;
 use crate::transport::COMMAND_BYTES_MAX;
 
-/// Bytes of commands that are proposed and not yet answered, of all groups; further ones are answered `Busy`.
-/// Without a quorum they pile up.
+/// Maximum total size of proposed but unanswered commands, across all groups. Further writes get `Busy`.
+/// Without a quorum, such commands pile up.
 const PROPOSED_BYTES_MAX: usize = 256 << 20;
 
-/// What the state of its group has made of a write.
+/// The result of preparing a write against its group's state.
 enum Prepared {
     Command(Proposal),
-    /// The reply to its first attempt.
+    /// The write is a retry. Contains the reply to its first attempt.
     Repeated(Bytes),
     Refused(Bytes),
     NotLeader,
@@ -30,14 +30,15 @@ enum Prepared {
     Failed(String),
 }
 
-/// What became of a write.
+/// Whether a write was proposed or could be answered immediately.
 enum Offered {
     Proposed { proposal: ProposalId, bytes: usize },
     Answered(Applied),
 }
 
 impl EventLoop {
-    /// Proposes the writes that cannot be answered at once. Returns the bytes that it proposed.
+    /// Prepares `writes`, and proposes those that cannot be answered immediately. Returns the number of bytes
+    /// proposed.
     pub(super) fn offer(&mut self, writes: Vec<Write>) -> usize {
         let operations = writes.len();
         let mut groups = BTreeMap::<GroupId, (Option<&View>, Vec<Write>)>::new();
@@ -66,7 +67,7 @@ impl EventLoop {
         self.proposed_bytes < PROPOSED_BYTES_MAX
     }
 
-    /// Returns the bytes that it proposed.
+    /// Proposes or answers a prepared write. Returns the number of bytes proposed.
     fn follow_up(&mut self, waiting: Proposed, prepared: Prepared) -> usize {
         match self.propose(waiting.group, waiting.call, prepared) {
             Ok(Offered::Proposed { proposal, bytes }) => {
@@ -88,7 +89,7 @@ impl EventLoop {
             Prepared::Command(proposal) if self.has_room() => proposal,
             Prepared::Command(_) | Prepared::Busy => return Err(self.busy()),
             Prepared::Repeated(reply) => return Ok(Offered::Answered(Applied::Reply(reply))),
-            // The result of the first attempt is not known yet.
+            // An earlier attempt of this write is still in flight, and its result is not known yet.
             Prepared::Refused(_) if self.is_proposed(id, call) => return Err(ConsensusError::Busy),
             Prepared::Refused(refusal) => return Ok(Offered::Answered(Applied::Refused(refusal))),
             Prepared::NotLeader => return Err(self.not_leader(id)),
@@ -108,7 +109,7 @@ impl EventLoop {
     }
 }
 
-/// Prepares a write, unless it is a repetition or there is no room for it.
+/// Prepares a write, unless it is a retry of a completed write or the store has no capacity for it.
 fn run(prepare: Prepare, call: Call, view: &View, clock: &SharedClock, has_room: bool) -> Prepared {
     let (session, sequence) =
         if call.is_remembered { (call.session, call.sequence) } else { (SessionId(0), 0) };

@@ -1,10 +1,12 @@
-//! Gives the entries of each group records of their own, ahead of the last record of a write.
+//! Writes each group's entries to separate records, ahead of the last record of a write.
 //!
-//! To read one entry, raft-engine reads, checks and decompresses its whole record. If all groups of a turn shared one, each of them
-//! would read the entries of all others too: at a start, for a follower that was away, and when old entries are moved.
+//! To read one entry, raft-engine reads, verifies and decompresses its whole record. If all groups of a turn
+//! shared one record, reading one group's entries would read those of all other groups too. Such reads happen
+//! at startup, for a follower that was offline, and when old entries are rewritten.
 //!
-//! Only the last record is synced, so a crash may leave the others without it, and a purge may see them before they are durable.
-//! That does no harm, because they only add entries ([`LogWrite::only_appends`]). All that replaces something is in the last record.
+//! Only the last record is synced, so a crash may leave the earlier records without it, and a purge may see
+//! them before they are durable. This is harmless, because they only append entries
+//! ([`LogWrite::only_appends`]). Every change that replaces existing data is in the last record.
 
 use std::collections::BTreeSet;
 use std::mem::take;
@@ -14,10 +16,10 @@ use raft_engine::LogBatch;
 
 use super::{LogFiles, RaftEntry, failed, region};
 
-/// Groups share a record while their entries have at most this many bytes together. A page is read as fast as a part of it, and
-/// every record costs a system call.
+/// Groups share a record as long as their entries total at most this many bytes. Reading a whole page is as
+/// fast as reading part of it, and every record costs a system call.
 const SHARED_BYTES_MAX: usize = 4096;
-/// Bytes of an entry besides its data, about.
+/// Approximate size of an entry, excluding its data.
 const ENTRY_BYTES: usize = 16;
 
 impl LogFiles {
@@ -38,7 +40,7 @@ impl LogFiles {
             if left <= SHARED_BYTES_MAX || left == bytes {
                 break;
             }
-            // A second write of a group builds on the first, which the log does not have yet.
+            // A group's second write builds on its first, which is not in the log yet.
             if !seen.insert(region) || !self.only_appends(write)? {
                 continue;
             }
@@ -80,7 +82,7 @@ mod tests {
         counts.lines().find_map(|line| line.strip_prefix("rchar: ")).unwrap().parse().unwrap()
     }
 
-    /// As a start reads them, and a leader whose follower was away.
+    /// Reads one group at a time, as happens at startup and on a leader whose follower was offline.
     #[test]
     fn groups_that_were_written_together_are_read_apart() {
         const TURNS: u64 = 4;
@@ -114,7 +116,7 @@ mod tests {
         }
     }
 
-    /// A power cut may keep any of the pages that were not synced.
+    /// After a power loss, any subset of the unsynced pages may survive.
     #[test]
     fn a_torn_write_leaves_nothing_but_appended_entries() {
         let directory = tempfile::tempdir().unwrap();

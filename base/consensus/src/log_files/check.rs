@@ -1,13 +1,15 @@
-//! Checks whether a log is whole, before raft-engine opens it.
+//! Checks that a log is intact before raft-engine opens it.
 //!
-//! raft-engine cuts its newest files where they stop being right, and checks the bytes of entries only when
-//! they are read. So every file is read completely here first ([`verify`]), and a log that has lost something
-//! is left as it is.
+//! raft-engine truncates its newest files at the first invalid byte, and verifies entries only when they are
+//! read. So every file is first read completely here ([`verify`]), and a log that has lost data is left
+//! untouched.
 //!
-//! raft-engine also opens a log that misses a file, and leaves out every file before the gap. [`log_loss`]
-//! decides whether such a gap is a loss. A log of an earlier version may have gaps: its mark says so
-//! ([`Mark::may_have_gaps`](crate::log_files::written::Mark)) or is missing. The files before its last gap are
-//! removed once the log was opened and found to be whole, and from then on a gap is a loss here too.
+//! raft-engine also opens a log from which a file is missing, and ignores every file before the gap.
+//! [`log_loss`] decides whether such a gap means that data was lost. A log written by an earlier version may
+//! have harmless gaps, in which case its mark records this
+//! ([`LogMark::may_have_gaps`](crate::log_files::written::LogMark)) or is missing. The files before the last
+//! gap are removed once the log has been opened and found intact. From then on, any gap in that log counts as
+//! data loss too.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -21,20 +23,20 @@ use crate::error::ConsensusError;
 use crate::last_run;
 use crate::log_files::records::{self, Header};
 
-/// Extensions of the files that raft-engine appends to, and of those that it moves old entries to.
+/// File extensions of raft-engine's append files, and of the files to which it rewrites old entries.
 const APPENDED: &str = "raftlog";
 const MOVED: &str = "rewrite";
 
-/// The files that raft-engine will leave out.
+/// Returns the files that raft-engine will ignore because they precede a gap.
 ///
 /// # Errors
-/// `Damaged` if a file is missing.
+/// Returns `Damaged` if a file is missing.
 pub(crate) fn stale_files(log: &Path, may_have_gaps: bool) -> Result<Vec<PathBuf>, ConsensusError> {
     let mut stale = Vec::new();
     for kind in [APPENDED, MOVED] {
         let files = files(log, kind)?;
         let numbers: Vec<u64> = files.iter().map(|(number, _)| *number).collect();
-        // Files of moved entries were never reused.
+        // Rewrite files were never recycled, so they cannot have harmless gaps.
         let count = log_loss::stale_files(&numbers, may_have_gaps && kind == APPENDED)
             .map_err(|error| ConsensusError::Damaged(format!("{}/*.{kind}: {error}", log.display())))?;
         stale.extend(files.into_iter().take(count).map(|(_, path)| path));
@@ -42,30 +44,30 @@ pub(crate) fn stale_files(log: &Path, may_have_gaps: bool) -> Result<Vec<PathBuf
     Ok(stale)
 }
 
-/// The regions of raft-engine that these files name, as far as the files can be read.
+/// Returns the raft-engine regions that `files` mention, as far as the files can be read.
 pub(crate) fn regions(files: &[PathBuf]) -> BTreeSet<u64> {
     let readable = files.iter().filter_map(|path| Engine::dump(path).ok());
     readable.flat_map(|items| items.map_while(Result::ok)).map(|item| item.raft_group_id).collect()
 }
 
-/// What a crash left of a last write, behind the whole records of the newest file.
+/// The remains of a write that was torn by a crash, after the intact records of the newest file.
 pub(crate) struct Torn {
     path: PathBuf,
     at: u64,
 }
 
 impl Torn {
-    /// raft-engine checks only the entries of the last record, so it would keep a torn record that whole ones follow. The next write
-    /// makes the cut durable.
+    /// Truncates the file at the torn write. raft-engine verifies only the entries of the last record, so it
+    /// would keep a torn record that is followed by intact ones. The next write makes the truncation durable.
     pub(crate) fn cut(self) -> Result<(), ConsensusError> {
         let file = File::options().write(true).open(&self.path);
         file.and_then(|file| file.set_len(self.at)).map_err(|error| io_failed(&self.path, &error))
     }
 }
 
-/// Reads every file of `DIR/log` except the `stale` ones and makes it durable, so that what a killed process
-/// had written but not synced counts as written from here on. Returns where the log ends, and what comes
-/// after that.
+/// Reads and syncs every file in `DIR/log` except the `stale` ones, so that data that a killed process wrote
+/// but did not sync counts as written from now on. Returns where the log ends, and the torn write that
+/// follows the end, if any.
 pub(crate) fn verify(directory: &Path, stale: &[PathBuf]) -> Result<(End, Option<Torn>), ConsensusError> {
     let log = &directory.join("log");
     let mut end = End::default();
@@ -77,7 +79,7 @@ pub(crate) fn verify(directory: &Path, stale: &[PathBuf]) -> Result<(End, Option
             let failed = |error| io_failed(&path, &error);
             let bytes = fs::read(&path).map_err(failed)?;
             let file = File::open(&path).map_err(failed)?;
-            // The next start must not trust what could not be synced.
+            // After a failed sync, the next start must not trust the page cache.
             file.sync_data().inspect_err(|_| last_run::write_failed(directory)).map_err(failed)?;
             let header = Header::of(&bytes, number);
             let begin = header.map_or(0, |header| header.bytes);
@@ -91,13 +93,13 @@ pub(crate) fn verify(directory: &Path, stale: &[PathBuf]) -> Result<(End, Option
                 end.moved = (number, whole as u64);
                 continue;
             }
-            // Without the numbers of writes, a torn end cannot be told from damage.
+            // A torn write can be distinguished from damage only if the log has write sequence numbers.
             if header.is_some() && whole < bytes.len() && end.sequence > 0 {
                 torn = Some(Torn { path: path.clone(), at: whole as u64 });
             }
-            // A write begins when the one before is durable. So this end is due to a crash only if at most
-            // the next write follows: its last record may have reached the disk without those before it that were
-            // not synced.
+            // A write begins only after the previous one is durable. So a crash explains this end only if it
+            // is followed by nothing later than the next write, whose last record may have reached the disk
+            // without its earlier, unsynced records.
             let header = header.unwrap_or(Header::usual(number));
             let later = records::later_write(&bytes[whole..], header);
             if later.is_some_and(|later| later > end.sequence + 1) {
@@ -108,8 +110,8 @@ pub(crate) fn verify(directory: &Path, stale: &[PathBuf]) -> Result<(End, Option
     Ok((end, torn))
 }
 
-/// The newest file of moved entries, and how much of it is written, while the log is open. `before` is the
-/// last result; that part is not read again.
+/// Returns the number of the newest rewrite file and the length of its written part. Used while the log is
+/// open. `before` is the previous result, and the part that it covers is not read again.
 pub(crate) fn moved(log: &Path, before: (u64, u64)) -> io::Result<(u64, u64)> {
     let files = files(log, MOVED).map_err(|error| io::Error::other(error.to_string()))?;
     let Some((number, path)) = files.last() else { return Ok((0, 0)) };
@@ -121,11 +123,11 @@ pub(crate) fn moved(log: &Path, before: (u64, u64)) -> io::Result<(u64, u64)> {
     bytes.clear();
     file.seek(SeekFrom::Start(from))?;
     file.read_to_end(&mut bytes)?;
-    // The file is longer than what is written, because space is allocated ahead.
+    // The file is longer than its written part, because space is preallocated.
     Ok((*number, from + records::whole(&bytes, header).end as u64))
 }
 
-/// The files of one kind by number, in order.
+/// Returns the files with the extension `kind` and their numbers, sorted by number.
 fn files(log: &Path, kind: &str) -> Result<Vec<(u64, PathBuf)>, ConsensusError> {
     let mut files = Vec::new();
     let entries = match fs::read_dir(log) {

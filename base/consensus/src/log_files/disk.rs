@@ -1,12 +1,12 @@
-//! The log's files on a disk that may fail.
+//! A file system layer for the log that handles disk failures.
 //!
-//! After a sync has failed, the kernel takes the pages for written and continues to answer reads from them. A
-//! later start would take for durable what never reached the disk. So a failure is remembered for the next
-//! start ([`last_run`]), which then reads the log from the disk.
+//! After a failed sync, the kernel marks the pages as written and keeps serving reads from them. A later
+//! start would then treat data that never reached the disk as durable. So the failure is recorded for the
+//! next start ([`last_run`]), which then reads the log from the disk.
 //!
-//! Files of the log are removed from the oldest on, since a gap between them counts as a loss
-//! ([`check`](crate::log_files::check)). raft-engine forgets a file that cannot be removed, so it is remembered
-//! here.
+//! Log files are removed oldest first, since a gap between them counts as data loss
+//! ([`check`](crate::log_files::check)). raft-engine forgets about a file that it failed to remove, so this
+//! layer keeps track of such files.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -20,8 +20,8 @@ use rustix::fs::{Advice, fadvise};
 
 use crate::last_run;
 
-/// Opens files for raft-engine. That ends the process when a sync fails, which would be too late to remember
-/// the failure.
+/// The file system through which raft-engine opens its files. It records a failed sync itself, because
+/// raft-engine aborts the process when a sync fails, and it would be too late afterwards.
 pub(crate) struct LogDisk {
     /// The store's directory, which contains the log.
     directory: Arc<Path>,
@@ -74,8 +74,8 @@ impl FileSystem for LogDisk {
         DefaultFileSystem.open(path, permission).map(|file| self.file(file))
     }
 
-    /// Removes the file, after those that could not be removed before; names are in the order of age. A file
-    /// that cannot be removed stays until the next call, with all that are newer.
+    /// Removes the file, after first retrying any files whose removal failed earlier. File names sort by age.
+    /// A file that cannot be removed stays until the next call, together with all newer files.
     fn delete<P: AsRef<Path>>(&self, path: P) -> io::Result<()> {
         let mut unneeded = self.unneeded.lock();
         unneeded.insert(path.as_ref().to_owned());
@@ -104,7 +104,7 @@ impl FileSystem for LogDisk {
     }
 }
 
-/// Makes the kernel read the files in `log` from the disk again.
+/// Evicts the files in `log` from the page cache, so that they are read from the disk again.
 pub(crate) fn forget_cached(log: &Path) -> io::Result<()> {
     let paths: Vec<PathBuf> = match fs::read_dir(log) {
         Ok(entries) => entries.map(|entry| entry.map(|entry| entry.path())).collect::<io::Result<_>>()?,
@@ -113,8 +113,8 @@ pub(crate) fn forget_cached(log: &Path) -> io::Result<()> {
     };
     for path in paths {
         let file = File::open(path)?;
-        // The kernel drops only pages that are not waiting to be written. Pages that cannot be written were
-        // never acknowledged, and are dropped like the others.
+        // Sync first, because the kernel evicts only clean pages. Ignore errors: pages that cannot be written
+        // were never acknowledged, and are evicted too.
         let _ = file.sync_data();
         fadvise(&file, 0, None, Advice::DontNeed)?;
     }
@@ -151,7 +151,7 @@ mod tests {
         };
         let first = log.join("0000000000000001.raftlog");
         let aside = directory.path().join("aside");
-        // A folder cannot be removed like a file.
+        // Replace the file with a directory, so that removing it fails.
         fs::rename(&first, &aside).unwrap();
         fs::create_dir(&first).unwrap();
         write_and_purge();

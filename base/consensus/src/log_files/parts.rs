@@ -1,4 +1,5 @@
-//! Reads a long range of entries in parts, on all cores. Short entries of many turns cost a system call each.
+//! Reads a long range of entries in parallel parts, on all cores. This helps because small entries that were
+//! written in different turns cost one system call each.
 
 use eggs_consensus_core::eraftpb::Entry;
 use eggs_consensus_core::{GroupId, LogStore, StorageError};
@@ -7,7 +8,8 @@ use crate::crew::{self, CROWD};
 
 const PART_ENTRIES: u64 = CROWD as u64;
 
-/// As [`LogStore::entries`]. Only one round of parts is read in vain, and none if the first part has enough bytes.
+/// Like [`LogStore::entries`], but reads in parallel. At most one round of parts is read needlessly, and none
+/// if the first part already reaches `max_bytes`.
 pub(super) fn entries(
     log: &impl LogStore,
     group: GroupId,

@@ -1,4 +1,4 @@
-//! The bytes of raft-engine's files, and which of their records are whole.
+//! Parses raft-engine's file format, to determine which records are intact.
 //!
 //! ```text
 //! file     magic text  u64 version; from version 2 on: u64 alignment, 0
@@ -7,18 +7,19 @@
 //!          items, u32 crc32 of them, from version 2 on XOR the number of the file
 //! ```
 //!
-//! Checksums are little-endian, everything else is big-endian. A file whose header was cut by a crash becomes
-//! one of version 1; the others are of version 2. The items of the last record of each write include its number.
+//! Checksums are little-endian, and everything else is big-endian. A file whose header was truncated by a
+//! crash becomes a version 1 file. All other files are version 2. The items in the last record of each write
+//! include the write's sequence number.
 
 const MAGIC: &[u8] = b"RAFT-LOG-FILE-HEADER-9986AB3E47F320B394C8E84916EB0ED5";
 const RECORD_HEADER_BYTES: usize = 16;
-/// Known values: 0 for none, 1 for LZ4.
+/// Highest valid compression type: 0 is none, and 1 is LZ4.
 const COMPRESSION_MAX: u8 = 1;
 const CRC_BYTES: usize = 4;
-/// What precedes the number of the write: lengths and the key.
+/// The bytes that precede a write's sequence number: the key's length, the key, and the value's length.
 const BEFORE_SEQUENCE: &[u8] = b"\x08sequence\x08";
 
-/// What distinguishes the records of a file from those of another one.
+/// A parsed file header. Its signature distinguishes the file's records from the records of other files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Header {
     /// Length of the file header.
@@ -29,12 +30,13 @@ pub(crate) struct Header {
 impl Header {
     pub(crate) const BYTES_MAX: u64 = MAGIC.len() as u64 + 16;
 
-    /// Also assumed for files whose own header cannot be read.
+    /// Returns the version 2 header of file `number`. This is also assumed for a file whose header cannot be
+    /// read.
     pub(crate) const fn usual(number: u64) -> Header {
         Header { bytes: Header::BYTES_MAX as usize, signature: number as u32 }
     }
 
-    /// `None` if the file begins with something else.
+    /// Parses the header of a file. Returns `None` if the file does not begin with a valid header.
     pub(crate) fn of(file: &[u8], number: u64) -> Option<Header> {
         let (version, rest) = file.strip_prefix(MAGIC)?.split_first_chunk::<8>()?;
         let bytes = MAGIC.len() + 8;
@@ -46,16 +48,16 @@ impl Header {
     }
 }
 
-/// A run of records.
+/// A sequence of consecutive intact records.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Records {
-    /// Where the last of them ends.
+    /// The offset at which the last record ends.
     pub(crate) end: usize,
-    /// The number of the last write, if there is one.
+    /// The sequence number of the last write in these records, if any.
     pub(crate) sequence: Option<u64>,
 }
 
-/// The whole records at the beginning of `bytes`.
+/// Parses the intact records at the beginning of `bytes`.
 pub(crate) fn whole(bytes: &[u8], header: Header) -> Records {
     let mut records = Records::default();
     while let Some((length, sequence)) = record(&bytes[records.end..], header) {
@@ -64,15 +66,16 @@ pub(crate) fn whole(bytes: &[u8], header: Header) -> Records {
     records
 }
 
-/// The number of the last write in the first run of whole records that is anywhere in `bytes`.
+/// Searches `bytes` for the first run of intact records that has a write sequence number, and returns the
+/// last such number in that run.
 pub(crate) fn later_write(bytes: &[u8], header: Header) -> Option<u64> {
-    // Zeros at the end are space that was allocated ahead.
+    // Trailing zeros are preallocated space.
     let zeros_from = bytes.iter().rposition(|&byte| byte != 0)?;
     (0..zeros_from).find_map(|at| whole(&bytes[at..], header).sequence)
 }
 
-/// The length of the record at the beginning of `bytes`, and the number of the write. `None` if the record is
-/// not whole.
+/// Parses the record at the beginning of `bytes`, and returns its length and its write sequence number, if
+/// any. Returns `None` if the record is not intact.
 fn record(bytes: &[u8], header: Header) -> Option<(usize, Option<u64>)> {
     let (length, rest) = bytes.split_first_chunk::<8>()?;
     let (items_at, _) = rest.split_first_chunk::<8>()?;
@@ -95,7 +98,8 @@ fn record(bytes: &[u8], header: Header) -> Option<(usize, Option<u64>)> {
     Some((length, sequence.map(|bytes| u64::from_le_bytes(*bytes))))
 }
 
-/// The bytes without their checksum, if that is right.
+/// Verifies the trailing checksum, and returns the bytes without it. Returns `None` if the checksum does not
+/// match.
 fn checked(bytes: &[u8], signature: u32) -> Option<&[u8]> {
     let (data, crc) = bytes.split_last_chunk::<CRC_BYTES>().filter(|(data, _)| !data.is_empty())?;
     (crc32fast::hash(data) == u32::from_le_bytes(*crc) ^ signature).then_some(data)

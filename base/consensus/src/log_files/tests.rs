@@ -1,4 +1,4 @@
-//! Logs that are written, opened again, damaged, purged and grown.
+//! Tests that write, reopen, damage, purge and grow logs.
 
 use std::fs;
 
@@ -28,7 +28,7 @@ pub(super) fn open(directory: &Path) -> LogFiles {
     LogFiles::open(directory, labels(), true).unwrap()
 }
 
-/// Bytes that cannot be compressed.
+/// Returns incompressible bytes.
 pub(super) fn noise(bytes: usize) -> bytes::Bytes {
     let mut state = 1u64;
     let next = move || {
@@ -44,7 +44,7 @@ fn big_entry(index: u64, data: &bytes::Bytes) -> Entry {
     Entry { index, term: 1, data: data.clone(), ..Entry::default() }
 }
 
-/// The first write of a group.
+/// Returns the first write of a new group.
 pub(super) fn founded(group: GroupId, entries: Vec<Entry>) -> LogWrite {
     LogWrite { hard: Some(hard(7)), entries, ..change(group, LogChange::Found(vec![StoreId(1)])) }
 }
@@ -116,8 +116,8 @@ fn changes_keep_what_follows_them_in_the_same_write() {
     assert_eq!((state.hard.term, state.removed), (3, false));
 }
 
-/// Hundreds of megabytes pass through a few groups, one of which is restarted and one removed in the middle.
-/// Files are given back and entries moved, and nothing is lost by it.
+/// Writes hundreds of megabytes to a few groups, and restarts one group and removes another along the way.
+/// Purging removes files and rewrites entries without losing anything.
 #[test]
 fn restarts_survive_purging() {
     let directory = tempfile::tempdir().unwrap();
@@ -205,7 +205,7 @@ fn acknowledged_records_that_are_damaged_or_gone_are_noticed_and_torn_ones_are_n
         fs::write(&marks, &written).unwrap();
         assert!(lock.exists());
     };
-    // Damage does no harm in the part of the file header that raft-engine does not use.
+    // Skip the part of the file header that raft-engine does not use, because damage there is harmless.
     for at in (0..61).step_by(10).chain(69..good.len()) {
         put(&flipped(&good, at));
         assert_damaged(directory.path(), &format!("byte {at} flipped"));
@@ -225,15 +225,15 @@ fn acknowledged_records_that_are_damaged_or_gone_are_noticed_and_torn_ones_are_n
         assert_eq!(log.load(group).unwrap().unwrap().last, 5);
         log.write(vec![write(group, vec![entry(6, 1, b"more")])]).unwrap();
     }
-    // The mark is not synced, so a power cut may take it.
+    // The mark is not synced, so a power loss may destroy it.
     put(&good);
     fs::remove_file(&marks).unwrap();
     assert_eq!(open(directory.path()).load(group).unwrap().unwrap().hard.term, 5);
     assert!(marks.exists());
 }
 
-/// After a power cut the mark may be an old one. Then a damaged record is noticed by the ones that were
-/// written after it.
+/// After a power loss the mark may be out of date. A damaged record is then detected from the records that
+/// were written after it.
 #[test]
 fn damage_is_told_from_a_last_write_that_was_cut_without_the_mark() {
     let directory = tempfile::tempdir().unwrap();
@@ -264,13 +264,13 @@ fn damage_is_told_from_a_last_write_that_was_cut_without_the_mark() {
     }
 }
 
-/// The length without the space that is allocated ahead.
+/// Returns the length of a file without its preallocated space.
 pub(super) fn written_bytes(path: &Path) -> usize {
     fs::read(path).unwrap().iter().rposition(|&byte| byte != 0).unwrap() + 1
 }
 
-/// A process that is killed while it makes a file leaves one without a header, which raft-engine then writes
-/// in an older version.
+/// A process that is killed while creating a file leaves it without a complete header. raft-engine then
+/// rewrites the header in an older format version.
 #[test]
 fn a_file_whose_header_was_cut_is_used() {
     let directory = tempfile::tempdir().unwrap();
@@ -295,8 +295,8 @@ fn a_missing_file_is_noticed() {
     assert_damaged(directory.path(), "a file is missing");
 }
 
-/// A log as earlier versions wrote it, in small files: raft-engine keeps old files for reuse. The process was
-/// killed after `rounds` purges.
+/// Creates a log in small files, as earlier versions wrote it: with raft-engine keeping old files for reuse.
+/// Simulates a process that was killed after `rounds` purges.
 fn log_with_gaps(rounds: u64) -> tempfile::TempDir {
     let directory = tempfile::tempdir().unwrap();
     let killed = tempfile::tempdir().unwrap();
@@ -327,7 +327,7 @@ fn log_with_gaps(rounds: u64) -> tempfile::TempDir {
         engine.compact_to(busy, index - round);
         engine.purge_expired_files().unwrap();
     }
-    // Copy what a killed process leaves, because dropping the engine puts its files in order.
+    // Copy the files as a killed process would leave them, because dropping the engine cleans them up.
     fs::create_dir(killed.path().join("log")).unwrap();
     for file in fs::read_dir(directory.path().join("log")).unwrap() {
         let file = file.unwrap();
@@ -367,7 +367,7 @@ fn a_log_with_the_gaps_of_earlier_versions_opens_and_has_none_from_then_on() {
         let stale = log.stale.clone();
         assert!(!stale.is_empty());
         drop(log);
-        // The removal is interrupted again and again.
+        // Simulate a crash after each step of the removal.
         for path in &stale[..stale.len() - 1] {
             fs::remove_file(path).unwrap();
             check(&open(killed.path()));
@@ -380,7 +380,7 @@ fn a_log_with_the_gaps_of_earlier_versions_opens_and_has_none_from_then_on() {
         assert!(after.windows(2).all(|pair| pair[1] == pair[0] + 1), "{after:?}");
         assert!(stale.iter().all(|path| !path.exists()));
         assert_eq!(open(killed.path()).load(GroupId(1)).unwrap().unwrap().last, rounds * 100 + 1);
-        // From now on a gap is a loss.
+        // From now on, a gap counts as data loss.
         let file = |n: u64| killed.path().join(format!("log/{n:016}.raftlog"));
         let newest = after[after.len() - 1];
         fs::rename(file(newest), file(newest + 1)).unwrap();
@@ -388,7 +388,7 @@ fn a_log_with_the_gaps_of_earlier_versions_opens_and_has_none_from_then_on() {
     }
 }
 
-/// A log may have gaps, but the missing file was needed.
+/// The log is allowed to have gaps, but the missing file contained needed data.
 #[test]
 fn a_loss_that_looks_like_a_gap_of_earlier_versions_is_noticed() {
     let directory = tempfile::tempdir().unwrap();
@@ -421,7 +421,7 @@ fn a_sync_that_fails_is_remembered_for_the_next_start() {
     let believed = directory.path().join("written.boot");
     fs::write(&believed, "").unwrap();
     log.write(vec![founded(GroupId(1), vec![])]).unwrap();
-    // The next file accepts every byte and cannot be synced.
+    // Point the next file at `/dev/null`, which accepts all writes but cannot be synced.
     std::os::unix::fs::symlink("/dev/null", directory.path().join("log/0000000000000002.raftlog")).unwrap();
     let data = noise(4 << 20);
     let written = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
@@ -434,12 +434,12 @@ fn a_sync_that_fails_is_remembered_for_the_next_start() {
     assert!(!believed.exists());
     drop(log);
     fs::remove_file(directory.path().join("log/0000000000000002.raftlog")).unwrap();
-    // This reads from the disk, which has everything that was acknowledged.
+    // Reopen the log from the disk, which has everything that was acknowledged.
     let log = LogFiles::open(directory.path(), labels(), false).unwrap();
     assert!(log.load(GroupId(1)).unwrap().unwrap().last >= 8);
 }
 
-/// Files are longer than raft-engine takes them to be, and it would keep the newest.
+/// The files are larger than raft-engine assumes, and a normal purge would keep the newest file.
 #[test]
 fn all_that_is_not_needed_can_be_given_back() {
     let directory = tempfile::tempdir().unwrap();
@@ -452,7 +452,7 @@ fn all_that_is_not_needed_can_be_given_back() {
         let entries = (round * 100 + 1..=round * 100 + 100).map(|index| entry(index, 1, b"slow"));
         log.write(vec![write(slow, entries.collect()), write(busy, vec![big_entry(round + 1, &data)])])
             .unwrap();
-        // Once it is moved before it is cut.
+        // In one round, the big entry is rewritten before it is truncated.
         if round == 1 {
             log.purge(true).unwrap();
         }
@@ -464,7 +464,7 @@ fn all_that_is_not_needed_can_be_given_back() {
     assert_eq!(open(directory.path()).entries(slow, 1, 301, u64::MAX).unwrap().len(), 300);
 }
 
-/// A purge moves the entries of a slow group and removes their file while they are read.
+/// A purge rewrites the entries of a slow group and removes their file while they are being read.
 #[test]
 fn entries_are_read_while_they_are_moved() {
     const ENTRIES: u64 = 1000;
@@ -484,7 +484,7 @@ fn entries_are_read_while_they_are_moved() {
     let done = std::sync::atomic::AtomicBool::new(false);
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            // raft-engine asks nine times to have the group cut before it moves the entries.
+            // raft-engine asks for the group to be truncated nine times before it rewrites the entries.
             for _ in 0..10 {
                 log.purge(false).unwrap();
             }

@@ -1,19 +1,19 @@
-//! `DIR/log.written`, the mark beside the log: how far the log was when it was last written.
+//! The mark, `DIR/log.written`: a file next to the log that records where the log ended after its last write.
 //!
-//! raft-engine cuts its newest file at the first byte it cannot read. So a log that has lost its end looks
-//! like one whose last write was cut by a crash, and the mark distinguishes them. It is written after the log
-//! was synced, and seldom synced itself. So it is never ahead of the log, and a killed process leaves it
-//! intact.
+//! raft-engine truncates its newest file at the first byte that it cannot read. A log that has lost its end
+//! therefore looks like a log whose last write was torn by a crash, and the mark distinguishes the two. The
+//! mark is written after the log has been synced, and is rarely synced itself. So it is never ahead of the
+//! log, and killing the process leaves it intact.
 //!
-//! Layout, integers little-endian:
+//! Layout, with little-endian integers:
 //!
 //! ```text
 //! magic "EGGSLOG2"  u64 number of the last write  u64 newest file of moved entries  u64 its length
 //! u32 crc32 of all before
 //! ```
 //!
-//! With the magic "EGGSLOGW", the same fields belong to a log that may have gaps between its files
-//! ([`check`](crate::log_files::check)).
+//! The magic "EGGSLOGW" is followed by the same fields, and denotes a log that may have gaps between its
+//! files ([`check`](crate::log_files::check)).
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind};
@@ -27,16 +27,16 @@ const MAGIC: &[u8; 8] = b"EGGSLOG2";
 const MAGIC_WITH_GAPS: &[u8; 8] = b"EGGSLOGW";
 const WRITTEN_BYTES: usize = 36;
 
-/// The contents of the mark.
+/// The contents of `log.written`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Mark {
-    /// The end of what was synced.
+    /// The end of the synced part of the log.
     pub(crate) end: End,
-    /// Whether files may be missing between others without a loss.
+    /// Whether the sequence of log files may have gaps that do not mean data loss.
     pub(crate) may_have_gaps: bool,
 }
 
-/// The file beside the log that says how far the log is.
+/// The open file `log.written`, which records where the log ends.
 pub(crate) struct Written {
     file: Arc<File>,
     path: PathBuf,
@@ -48,7 +48,8 @@ impl Written {
         directory.join("log.written")
     }
 
-    /// `None` if there is no mark, or if it cannot be read: it is not synced, so a power cut may take it.
+    /// Reads the mark. Returns `None` if it is missing or cannot be decoded: the mark is not synced, so a
+    /// power loss may destroy it.
     pub(crate) fn load(directory: &Path) -> io::Result<Option<Mark>> {
         match fs::read(Written::path(directory)) {
             Ok(bytes) => Ok(decode(&bytes)),
@@ -57,8 +58,8 @@ impl Written {
         }
     }
 
-    /// Replaces the mark durably, so that from here on there is always one. What `mark` says must be durable
-    /// in the log.
+    /// Durably replaces the mark, so that a mark always exists from now on. The log must already be durable
+    /// up to `mark`.
     pub(crate) fn create(directory: &Path, mark: Mark) -> io::Result<Self> {
         let path = Written::path(directory);
         let file = OpenOptions::new().write(true).create(true).truncate(false).open(&path)?;
@@ -72,7 +73,7 @@ impl Written {
         self.mark
     }
 
-    /// Returns the file, for callers that need the mark to be durable.
+    /// Writes the mark without syncing it. Returns the file, so that the caller can sync it if needed.
     pub(crate) fn save(&mut self, mark: Mark) -> io::Result<Arc<File>> {
         self.mark = mark;
         let write = self.file.write_all_at(&encode(&mark), 0);

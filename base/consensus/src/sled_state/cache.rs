@@ -1,6 +1,7 @@
-//! The leaves that are in memory, within one budget for all groups of a store.
+//! The in-memory cache of leaves, with one budget for all groups of a store.
 //!
-//! A hand goes round the leaves of each group, and drops those that were not used since it last passed them (CLOCK).
+//! Eviction uses the CLOCK algorithm: a hand cycles through the leaves of each group, and evicts the leaves
+//! that have not been used since it last passed them.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -13,7 +14,8 @@ use parking_lot::{Mutex, RwLock};
 
 use super::leaf::Leaf;
 
-/// The hand of a group passes at most this many leaves before that of the next group moves, or a part of them if the group has few.
+/// Maximum number of leaves that one group's hand passes before the next group's hand moves. In a group with
+/// few leaves, the hand passes `1 / SWEEP_SHARE` of them instead.
 const SWEEP_MAX: usize = 32;
 const SWEEP_SHARE: usize = 16;
 
@@ -87,14 +89,14 @@ impl GroupCache {
         self.all.shrink();
     }
 
-    /// Replaces the leaf that a key is in, if it is here. No other thread may change it meanwhile.
+    /// Replaces the leaf that contains `key`, if it is cached. No other thread may change the leaf meanwhile.
     pub(super) fn update(&self, key: &[u8], change: impl FnOnce(&Leaf) -> Leaf) {
         if let Some(leaf) = self.get(key) {
             self.insert(&Arc::new(change(&leaf)));
         }
     }
 
-    /// Drops the leaves whose bounds change if one begins at a key, or ceases to.
+    /// Evicts the leaves whose bounds change when a leaf boundary is added or removed at `key`.
     pub(super) fn forget_around(&self, key: &[u8]) {
         self.forget(key);
         let mut leaves = self.leaves.lock();
@@ -104,7 +106,7 @@ impl GroupCache {
         }
     }
 
-    /// Drops the leaf that a key is in.
+    /// Evicts the leaf that contains `key`.
     pub(super) fn forget(&self, key: &[u8]) {
         let mut leaves = self.leaves.lock();
         let cached = leaves.at_or_before(key).filter(|cached| cached.leaf.layout.bounds.ends_after(key));
@@ -120,12 +122,13 @@ impl Leaves {
         before.next_back().map(|(_, cached)| cached)
     }
 
-    /// Returns the bytes that are freed.
+    /// Removes the leaf with this lower bound. Returns the number of bytes freed.
     fn remove(&mut self, lower: &[u8]) -> usize {
         self.by_lower_bound.remove(lower).map_or(0, |cached| cached.leaf.memory())
     }
 
-    /// Passes one leaf. Returns the bytes that are freed.
+    /// Advances the hand by one leaf, and evicts that leaf if it was not used. Returns the number of bytes
+    /// freed.
     fn move_hand(&mut self) -> usize {
         let later = (Bound::Excluded(&self.hand[..]), Bound::Unbounded);
         let next = self.by_lower_bound.range::<[u8], _>(later).chain(&self.by_lower_bound).next();

@@ -1,4 +1,4 @@
-//! Checks the rows of a group after a start, and removes them if they are wrong (CO-4).
+//! Verifies the rows of a group after startup, and removes them if they are corrupt (CO-4).
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
@@ -13,11 +13,12 @@ use super::stored::Stored;
 use super::write::Head;
 use crate::cause::is_refusal;
 
-/// Returns the applied row of rows that have its hash, or `None` if the group has no rows now. `files` are the numbers of its files.
+/// Returns the group's applied row if the rows match its hash. Otherwise removes any rows and returns `None`.
+/// `files` are the numbers of the group's page files.
 pub(super) fn check(stored: &Stored, files: &[u32]) -> Result<Option<AppliedRow>, StorageError> {
     stored.database.open()?;
     let applied = Head::read(stored)?.map(|head| head.finish(stored)).transpose()?;
-    // Rows that were being replaced or deleted have no hash, and are no damage.
+    // Rows that were being replaced or deleted have no hash to check, and do not count as damage.
     let applied = applied.filter(|applied| applied.index > 0);
     let mut used = BTreeSet::new();
     let compared = applied.map(|applied| compare(stored, files, &applied, &mut used).map(|()| applied));
@@ -41,7 +42,8 @@ pub(super) fn check(stored: &Stored, files: &[u32]) -> Result<Option<AppliedRow>
     Ok(applied)
 }
 
-/// Opens the files and reads all rows. `used` gets the files that have pages of them.
+/// Opens the page files, reads all rows, and compares their hash with `applied`. Adds the files that contain
+/// live pages to `used`.
 fn compare(
     stored: &Stored,
     files: &[u32],
@@ -50,7 +52,7 @@ fn compare(
 ) -> Result<(), StorageError> {
     for &number in files {
         let file = page_files::open(&stored.path(number)).map_err(|error| stored.failed(error))?;
-        // The pages are read in the order of their keys, which is not that of the file.
+        // Prefetch the file, because the pages are read in key order rather than in file order.
         let _ = fadvise(&file, 0, None, Advice::WillNeed);
         stored.files.write().0.insert(number, file);
     }
@@ -73,7 +75,8 @@ fn compare(
     Ok(())
 }
 
-/// The head comes first, so after a crash the next check removes the rest.
+/// Removes all rows of a group. The head is removed first, so that after a crash the next check removes the
+/// rest.
 fn remove_rows(stored: &Stored) -> Result<(), StorageError> {
     stored.page_bytes.store(0, Relaxed);
     let prefix = stored.group.0.to_be_bytes();

@@ -1,6 +1,7 @@
-//! Gives back the space of pages that were replaced: the others are copied to a new file.
+//! Reclaims the space of replaced pages by copying the live pages to a new file.
 //!
-//! Each page moves by one change of sled, and both files stay until all have moved. So readers go on, and a crash loses nothing.
+//! Each page is moved by a single change in sled, and both files are kept until all pages have moved. So
+//! readers can continue, and a crash loses nothing.
 
 use std::ops::Bound;
 use std::sync::atomic::Ordering::Relaxed;
@@ -10,11 +11,11 @@ use eggs_consensus_core::StorageError;
 use super::page_files::{Appender, Place};
 use super::stored::{Change, Kind, Stored};
 
-/// Less than this is not worth a new file, unless the disk is tight.
+/// Minimum amount of garbage for which compaction is worthwhile, unless the disk is nearly full.
 const GARBAGE_BYTES_MIN: u64 = 256 << 10;
-/// On a tight disk, a file is replaced if its garbage is this part of its pages.
+/// On a nearly full disk, a group is compacted when its garbage exceeds `1 / TIGHT_SHARE` of its live pages.
 const TIGHT_SHARE: u64 = 8;
-/// Pages that are copied before sled learns of them.
+/// Number of pages that are copied before their new locations are recorded in sled.
 const PAGES_AT_ONCE: usize = 1024;
 
 pub(super) fn compact_if_worth(stored: &Stored, is_tight: bool) -> Result<(), StorageError> {
@@ -40,7 +41,7 @@ pub(super) fn compact_if_worth(stored: &Stored, is_tight: bool) -> Result<(), St
     old.into_iter().try_for_each(|number| stored.remove_file(number))
 }
 
-/// Moves the next pages. Returns the key of the last one in sled.
+/// Moves the next batch of pages. Returns the sled key of the last page moved, or `None` if none were left.
 fn move_pages(
     stored: &Stored,
     from: Bound<Vec<u8>>,

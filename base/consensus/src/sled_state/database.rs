@@ -1,7 +1,9 @@
-//! One of the sled databases of a state: opening it, and replacing it by a smaller copy of itself.
+//! One of the state's sled databases. This module opens it, and shrinks it by replacing it with a compacted
+//! copy.
 //!
-//! sled's file grows to many times the size of its entries, and hardly ever shrinks. While it is copied, its readers go on and its writers
-//! wait. The names in [`names`] make this safe in a crash.
+//! sled's file grows to many times the size of its entries, and hardly ever shrinks. While it is being
+//! copied, readers continue and writers wait. The naming scheme in [`names`] makes the replacement
+//! crash-safe.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, ErrorKind};
@@ -24,20 +26,21 @@ use crate::directories::remove_directory;
 use crate::panics::catch_panic;
 use crate::state_files;
 
-/// sled writes its changes by itself this often; nothing relies on it.
+/// Interval of sled's background flushes. Correctness does not depend on them.
 const FLUSH_EVERY_MS: u64 = 5000;
-/// sled releases its file within this time.
+/// Maximum time to wait for sled to release the lock on its file.
 const LET_GO_MAX: Duration = Duration::from_secs(10);
-/// sled's file consists of segments of this length, each with a header.
+/// Size of the segments that make up sled's file. Each segment has a header.
 const SEGMENT_BYTES: u64 = 512 << 10;
-/// A shorter file is left as it is. On a tight disk, only a file that is about as short as an empty one is.
+/// Minimum file size for shrinking. On a nearly full disk `TIGHT_FILE_BYTES_MIN` applies instead, which is
+/// about the size of an empty database.
 const FILE_BYTES_MIN: u64 = 32 << 20;
 const TIGHT_FILE_BYTES_MIN: u64 = 3 * SEGMENT_BYTES;
-/// What sled stores with each key and value.
+/// Number of extra bytes that sled stores with each key-value pair.
 const ENTRY_OVERHEAD_BYTES: u64 = 16;
-/// Time between looks at the length of the file.
+/// Interval between checks of the file's size.
 const LOOK_INTERVAL: Duration = Duration::from_secs(5);
-/// A copy looks at the free space each time it has this many more entries.
+/// Number of entries that are copied between checks of the free space.
 const ENTRIES_PER_LOOK: usize = 256;
 
 pub(super) struct Database {
@@ -45,31 +48,31 @@ pub(super) struct Database {
     directory: PathBuf,
     cache_bytes: u64,
     opened: OnceLock<Result<(), StorageError>>,
-    /// With its number in [`names`]. `None` before it is opened, and after it was closed.
+    /// The open database and its number in [`names`]. `None` before it is opened and after it is closed.
     sled: RwLock<Option<(sled::Db, u32)>>,
-    /// Writers share it, and a copy or a flush has it alone.
+    /// Writers hold this lock shared. A copy or a flush holds it exclusively.
     writers: RwLock<()>,
     entry_bytes: AtomicU64,
     looked: Mutex<Looked>,
-    /// The first write that has failed. After that, a flush of sled may never end.
+    /// The first write error. After a failed write, a flush of sled may never return.
     failure: OnceLock<StorageError>,
 }
 
-/// When the length of the file was last looked at, and how the last copy has left it.
+/// When the file's size was last checked, and the sizes of the file and of its entries after the last copy.
 struct Looked {
     at: Instant,
     length: u64,
     entry_bytes: u64,
 }
 
-/// The right to change a database.
+/// A guard that permits writing to a database.
 pub(super) struct Writer<'a> {
     database: &'a Database,
     _shared: RwLockReadGuard<'a, ()>,
 }
 
 impl Writer<'_> {
-    /// `None` removes the key. Returns the value before.
+    /// Sets `key` to `value`, or removes the key if `value` is `None`. Returns the previous value.
     pub(super) fn set(&self, key: &[u8], value: Option<&[u8]>) -> Result<Option<IVec>, StorageError> {
         let database = self.database;
         database.check_writable()?;
@@ -99,12 +102,13 @@ impl Database {
         }
     }
 
-    /// Whether [`Database::open`] takes no more than a few milliseconds.
+    /// Returns whether [`Database::open`] will take no more than a few milliseconds.
     pub(super) fn opens_quickly(&self) -> bool {
         self.opened.get().is_some() || !self.directory.exists()
     }
 
-    /// Opens it, unless it is open. If it is damaged it is put aside, and an empty one takes its place (CS-7).
+    /// Opens the database if it is not open yet. A damaged database is moved aside and replaced by an empty
+    /// one (CS-7).
     pub(super) fn open(&self) -> Result<(), StorageError> {
         let open = || {
             let sled = self.open_whole().or_else(|error| {
@@ -121,8 +125,8 @@ impl Database {
         self.opened.get_or_init(open).clone()
     }
 
-    /// Reads all entries, so that a page that cannot be read is found before any group relies on this database. sled can panic on damaged
-    /// files instead of returning an error.
+    /// Opens sled and reads all entries, so that an unreadable page is detected before any group relies on
+    /// this database. Catches panics, because sled can panic on damaged files instead of returning an error.
     fn open_whole(&self) -> Result<sled::Db, StorageError> {
         let path = names::path(&self.directory, 0);
         let ready = fs::create_dir_all(&self.directory).and_then(|()| names::settle(&self.directory));
@@ -158,7 +162,7 @@ impl Database {
     ) -> Result<R, StorageError> {
         let sled = self.sled.read();
         let (sled, _) = sled.as_ref().ok_or_else(|| self.failed("is closed"))?;
-        // sled writes in threads of its own, and keeps their first error.
+        // sled writes in background threads, and records their first error.
         sled.context.global_error().and_then(|()| read(sled)).map_err(|error| self.failed(error))
     }
 
@@ -170,15 +174,17 @@ impl Database {
         self.failure.get().cloned().map_or(Ok(()), Err)
     }
 
-    /// Hands all changes to the kernel. That is not an fsync.
+    /// Writes all buffered changes to the kernel, without an fsync.
     pub(super) fn flush(&self) -> Result<(), StorageError> {
-        // It would wait for ever for a write of another group that fails meanwhile.
+        // Exclude all writers, because the flush would hang forever if another group's write failed in the
+        // meantime.
         let _alone = self.writers.write();
         self.check_writable()?;
         self.read(sled::Tree::flush).map(drop)
     }
 
-    /// Replaces the database by a copy, if its file is much longer than its entries. It goes on as it is if that fails.
+    /// Replaces the database with a compacted copy if its file is much larger than its entries. If that
+    /// fails, the current database stays in use.
     pub(super) fn shrink_if_worth(&self, is_tight: bool) {
         let Some(mut looked) = self.looked.try_lock() else { return };
         if !is_tight && looked.at.elapsed() < LOOK_INTERVAL {
@@ -206,7 +212,7 @@ impl Database {
 
     fn replace_by_copy(&self) -> Result<(), StorageError> {
         let _alone = self.writers.write();
-        // To drop the database would flush it.
+        // Do not replace a database after a failed write, because dropping it would flush it.
         self.check_writable()?;
         let Some((former, number)) = self.sled.read().clone() else { return Ok(()) };
         let path = names::path(&self.directory, number + 1);
@@ -214,7 +220,7 @@ impl Database {
         let copy = self.open_sled(&path)?;
         if let Err(error) = self.copy_entries(&former, &copy) {
             drop(copy);
-            // A file that is still open would keep its space.
+            // Truncate the file first, because a removed file keeps its space while it is still open.
             let _ = File::options().write(true).truncate(true).open(path.join("db"));
             let _ = remove_directory(&path);
             return Err(error);
@@ -239,7 +245,7 @@ impl Database {
         into.flush().map(drop).map_err(|error| self.failed(error))
     }
 
-    /// Later reads fail. No worker may write any more.
+    /// Closes the database, after which reads fail. No worker may still be writing.
     pub(super) fn close(&self) {
         if let Some((sled, _)) = self.sled.write().take() {
             let_go(sled, self.failure.get().is_some());
@@ -247,8 +253,9 @@ impl Database {
     }
 }
 
-/// If sled could not write a large page to a file of its own, it waits for that page for ever when it is dropped. So it stays open. The
-/// store cannot open it again then, and the process ends.
+/// Drops a database, or leaks it if dropping it would hang. If sled failed to write a large page to its own
+/// file, it waits forever for that page when it is dropped. The store cannot reopen a leaked database, so the
+/// process then exits.
 fn let_go(sled: sled::Db, has_write_failed: bool) {
     if has_write_failed && sled.context.global_error().is_ok() {
         #[expect(clippy::mem_forget, reason = "its drop would never return")]
@@ -260,7 +267,8 @@ fn entry_bytes(key: &[u8], value: Option<&[u8]>) -> u64 {
     value.map_or(0, |value| ENTRY_OVERHEAD_BYTES + (key.len() + value.len()) as u64)
 }
 
-/// Keeps sled from taking the traces of a full or failing disk for damage, or for an empty database.
+/// Prepares a database for opening, so that sled does not mistake the effects of a full or failing disk for
+/// damage or for an empty database.
 fn make_ready(database: &Path) -> io::Result<()> {
     let entries = match fs::read_dir(database) {
         Ok(entries) => entries,
@@ -268,14 +276,15 @@ fn make_ready(database: &Path) -> io::Result<()> {
         Err(error) => return Err(error),
     };
     for entry in entries {
-        // This is a list of pages that a crash or a full disk cut short. sled would read it instead of the
-        // complete one before it.
+        // A `.generating` file is a page list that a crash or a full disk left incomplete. sled would read it
+        // instead of the previous, complete list.
         let path = entry?.path();
         if path.extension().is_some_and(|extension| extension == "generating") {
             fs::remove_file(path)?;
         }
     }
-    // sled takes a segment whose header cannot be read for an unused one.
+    // Check that every segment header is readable, because sled treats a segment with an unreadable header as
+    // unused.
     let db = match File::open(database.join("db")) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         db => db?,
@@ -284,9 +293,9 @@ fn make_ready(database: &Path) -> io::Result<()> {
     (0..segments).try_for_each(|segment| db.read_exact_at(&mut [0], segment * SEGMENT_BYTES))
 }
 
-/// Waits until sled's threads have released the lock of its file. They hold it for a moment after the
-/// database was dropped, and sled takes that for an error. The data directory is ours alone, so no other
-/// process can hold it.
+/// Waits until sled's threads have released the lock on its file. They hold it briefly after the database is
+/// dropped, and sled fails to open a locked file. No other process can hold the lock, because this process
+/// owns the data directory.
 fn wait_for_the_last(db: &Path) {
     let Ok(file) = File::open(db) else { return };
     let end = Instant::now() + LET_GO_MAX;

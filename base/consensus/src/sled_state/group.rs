@@ -1,7 +1,8 @@
-//! The changes of one group that are in memory, and how far their write is.
+//! The in-memory changes of one group, and the progress of writing them.
 //!
-//! Rows that change with every command (a directory, a session, the clock) are written once for many commands, and those that come and go
-//! (locks, transactions) never are. A crash loses the changes in memory. They are in the log, and are applied again.
+//! Rows that change with every command (a directory, a session, the clock) are written once for many
+//! commands, and short-lived rows (locks, transactions) are never written. A crash loses the in-memory
+//! changes, but they are in the log and are applied again.
 
 use std::sync::{Arc, Weak};
 use std::time::Instant;
@@ -14,20 +15,20 @@ use super::stored::Stored;
 use super::view::{Changes, Generation, View};
 use crate::workers::Wake;
 
-/// What a change costs in memory besides its bytes.
+/// Memory overhead of a change, in addition to its key and value.
 const ROW_OVERHEAD_BYTES: usize = 160;
 
 pub(super) struct Group {
     pub(super) view: View,
     pub(super) stored: Arc<Stored>,
-    /// Includes the changes in memory.
+    /// The group's applied row, which also covers the changes that are still in memory.
     pub(super) applied: Option<AppliedRow>,
     pub(super) recent: Recent,
     writing: Option<Writing>,
-    /// A worker checks or writes the group.
+    /// Whether a worker is checking or writing the group.
     pub(super) is_busy: bool,
     pub(super) is_checked: bool,
-    /// Its next write frees all the space that it can.
+    /// Whether the group's next write should reclaim as much space as possible.
     pub(super) is_tight: bool,
 }
 
@@ -35,22 +36,22 @@ pub(super) struct Group {
 pub(super) struct Recent {
     pub(super) bytes: usize,
     pub(super) deletions: usize,
-    /// When the first of them came.
+    /// When the oldest of the recent changes was made.
     pub(super) since: Option<Instant>,
 }
 
 struct Writing {
     bytes: usize,
     applied: Option<AppliedRow>,
-    /// Of the views that may lack some of these changes.
+    /// The generation of the views that may not include all of the changes being written.
     earlier_views: Weak<Generation>,
 }
 
-/// What a worker needs to write the changes of a group.
+/// The data that a worker needs to write the changes of a group.
 pub(super) struct Write {
     pub(super) stored: Arc<Stored>,
     pub(super) changes: Changes,
-    /// `None` if nothing has changed.
+    /// The applied row to write, or `None` if nothing has changed.
     pub(super) applied: Option<AppliedRow>,
     pub(super) bytes: usize,
     pub(super) is_tight: bool,
@@ -71,7 +72,7 @@ impl Group {
         }
     }
 
-    /// Of all changes in memory.
+    /// Returns the total size of the group's in-memory changes.
     pub(super) fn bytes(&self) -> usize {
         self.recent.bytes + self.writing.as_ref().map_or(0, |writing| writing.bytes)
     }
@@ -94,18 +95,18 @@ impl Group {
         self.applied = Some(commit.applied);
     }
 
-    /// Whether a row is only among the recent changes.
+    /// Returns whether a row exists only in the recent changes, so that deleting it needs no tombstone.
     fn came_and_went(&self, key: &[u8]) -> bool {
         self.view.recent.get(key).is_some() && matches!(self.view.earlier().get(key), Ok(None))
     }
 
-    /// Whether the last write has not been carried out.
+    /// Returns whether a write has begun and has not completed yet.
     pub(super) fn is_writing(&self) -> bool {
         self.writing.is_some()
     }
 
-    /// Sets the recent changes aside to be written, unless some are already. Returns `None` while a view lacks them: `wake` is called
-    /// when the last such view is gone.
+    /// Stages the recent changes for writing, unless earlier changes are still staged. Returns `None` while
+    /// any view exists that lacks the staged changes; `wake` is called when the last such view is dropped.
     pub(super) fn begin_write(&mut self, wake: &Wake) -> Option<Write> {
         let writing = self.writing.get_or_insert_with(|| {
             self.view.writing = std::mem::take(&mut self.view.recent);
@@ -126,7 +127,7 @@ impl Group {
         })
     }
 
-    /// Returns the changes that were written, because to free them takes time.
+    /// Ends the write. Returns the written changes instead of dropping them, because freeing them takes time.
     pub(super) fn end_write(&mut self) -> Changes {
         self.writing = None;
         std::mem::take(&mut self.view.writing)

@@ -1,7 +1,8 @@
-//! What the state has after its process was killed: every group as it was at some instant, its rows together with its applied row (CO-2).
-//! Otherwise a start after a kill would have to rebuild groups.
+//! Tests that after the process is killed, the state contains every group as it was at some instant, with
+//! rows that match its applied row (CO-2). Otherwise a start after a kill would have to rebuild groups.
 //!
-//! `EGGS_TEST_ROUNDS=2000 cargo test -p eggs-consensus killed -- --nocapture` kills more often.
+//! Run `EGGS_TEST_ROUNDS=2000 cargo test -p eggs-consensus killed -- --nocapture` to kill the process more
+//! often.
 
 use std::env;
 use std::path::Path;
@@ -15,14 +16,16 @@ use rand_chacha::ChaCha8Rng;
 use super::tests::{change, open, random_changes};
 
 const ROUNDS: u64 = 20;
-/// On a busy machine it takes more rounds until every group was written.
+/// Maximum factor by which the test may exceed its planned rounds. On a busy machine, it takes more rounds
+/// until every group has been written.
 const ROUNDS_FACTOR_MAX: u64 = 10;
-/// Rounds between two checks: what a kill leaves is also opened, written to and left by another kill.
+/// Number of rounds between checks, so that the files left by one kill are also opened and written by a
+/// process that is killed in turn.
 const ROUNDS_PER_LOOK: u64 = 3;
-/// Starting the process takes a part of this.
+/// Maximum lifetime of the child process, including its startup time.
 const LIFE_MAX_MS: u64 = 400;
 const GROUPS: u16 = 5;
-/// For the process that is killed.
+/// The environment variables that pass the directory and the seed to the child process.
 const DIRECTORY: &str = "EGGS_TEST_DIRECTORY";
 const SEED: &str = "EGGS_TEST_SEED";
 
@@ -60,7 +63,7 @@ fn every_group_is_whole_after_kills() {
             .stdout(Stdio::null())
             .spawn()
             .unwrap();
-        // This test is about the moment of the kill.
+        // Sleep for a random time, because the test depends on the moment of the kill.
         std::thread::sleep(Duration::from_millis(chance.random_range(0..LIFE_MAX_MS)));
         assert!(process.try_wait().unwrap().is_none(), "round {round}: the process ended by itself");
         process.kill().unwrap();

@@ -1,4 +1,4 @@
-//! A leaf: the rows of one range of keys, as they are in memory and in a page.
+//! Leaves, and their format in memory and in a page. A leaf holds the rows of one key range.
 //!
 //! ```text
 //! rows   for each, in order: u32 length of the key, u32 length of the value, key, value
@@ -12,22 +12,23 @@ use eggs_machine::Row;
 
 use super::page_files::Place;
 
-/// What a leaf takes in memory besides its rows and bounds.
+/// Memory overhead of a leaf, in addition to its rows and bounds.
 const OVERHEAD_BYTES: usize = 256;
 const LOOSE_OVERHEAD_BYTES: usize = 128;
 const ROW_HEADER_BYTES: usize = 8;
 
-/// Rows one after another.
+/// Rows packed consecutively into one buffer.
 #[derive(Debug, Default)]
 pub(super) struct Rows {
     bytes: Vec<u8>,
-    /// Where each row begins.
+    /// The offset of each row in `bytes`.
     starts: Vec<u32>,
 }
 
 impl Rows {
     pub(super) fn push(&mut self, key: &[u8], value: &[u8]) {
-        // All are far below 4 GiB: messages have at most 8 MiB, and a write of a group is cut into pages.
+        // These lengths are far below 4 GiB, because messages are at most 8 MiB, and a group's write is split
+        // into pages.
         self.starts.push(self.bytes.len() as u32);
         self.bytes.extend_from_slice(&(key.len() as u32).to_le_bytes());
         self.bytes.extend_from_slice(&(value.len() as u32).to_le_bytes());
@@ -35,7 +36,8 @@ impl Rows {
         self.bytes.extend_from_slice(value);
     }
 
-    /// No rows, and room for these and some more.
+    /// Returns an empty `PackedRows` with capacity for the current rows plus `rows` more rows and `bytes`
+    /// more bytes.
     pub(super) fn with_room(&self, rows: usize, bytes: usize) -> Rows {
         Rows {
             bytes: Vec::with_capacity(self.bytes.len() + bytes),
@@ -43,7 +45,7 @@ impl Rows {
         }
     }
 
-    /// `None` if the bytes are not whole rows.
+    /// Parses packed rows. Returns `None` if `bytes` is not a sequence of complete rows.
     pub(super) fn parse(bytes: Vec<u8>) -> Option<Rows> {
         let mut starts = Vec::new();
         let mut at = 0;
@@ -58,7 +60,7 @@ impl Rows {
     pub(super) fn from_page(page: &[u8]) -> Option<Rows> {
         let length = u32::from_le_bytes(*page.first_chunk()?);
         let bytes = lz4_flex::block::decompress_size_prepended(page).ok()?;
-        // LZ4 takes the length only as a limit.
+        // Check the length, because LZ4 treats the stated length only as an upper limit.
         Rows::parse(bytes).filter(|rows| rows.bytes.len() == length as usize)
     }
 
@@ -78,7 +80,7 @@ impl Rows {
         self.after(0)
     }
 
-    /// The rows whose keys are not less than `key`.
+    /// Returns the rows whose keys are greater than or equal to `key`.
     pub(super) fn from(&self, key: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> + use<'_> {
         let is_before = |&at: &u32| row_at(&self.bytes, at as usize).is_some_and(|(found, _)| found < key);
         self.after(self.starts.partition_point(is_before))
@@ -100,11 +102,11 @@ fn row_at(bytes: &[u8], at: usize) -> Option<(&[u8], &[u8])> {
     Some((key, rest.get(..u32::from_le_bytes(*value_length) as usize)?))
 }
 
-/// The keys from `lower` up to, and without, `upper`.
+/// A key range from `lower` (inclusive) to `upper` (exclusive).
 #[derive(Debug, Clone, Default)]
 pub(super) struct Bounds {
     pub(super) lower: Bytes,
-    /// `None` for the last leaf of a group.
+    /// The exclusive upper bound, or `None` for the last leaf of a group.
     pub(super) upper: Option<Bytes>,
 }
 
@@ -114,12 +116,12 @@ impl Bounds {
     }
 }
 
-/// What sled has of a leaf.
+/// The part of a leaf that sled stores: its bounds, the location of its page, and its loose rows.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Layout {
     pub(super) bounds: Bounds,
     pub(super) page: Option<Place>,
-    /// In order. `None` deletes a row of the page.
+    /// The loose rows, sorted by key. A `None` value deletes that row from the page.
     pub(super) loose: Vec<(Bytes, Option<Bytes>)>,
 }
 
@@ -132,7 +134,7 @@ impl Layout {
 #[derive(Debug)]
 pub(super) struct Leaf {
     pub(super) layout: Layout,
-    /// Those of the page, with the loose ones.
+    /// The rows of the page, merged with the loose rows.
     pub(super) rows: Rows,
 }
 
@@ -147,7 +149,7 @@ impl Leaf {
         into.extend(rows.map(|(key, value)| (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value))));
     }
 
-    /// The leaf after sled has got a loose row of it.
+    /// Returns a copy of the leaf that includes a loose row that was just written to sled.
     pub(super) fn with_loose(&self, key: &[u8], value: Option<&[u8]>) -> Leaf {
         let mut layout = self.layout.clone();
         layout.loose.retain(|(found, _)| found != key);
@@ -167,7 +169,8 @@ impl Leaf {
     }
 }
 
-/// The rows of `below` with `changes` made to them. Both are in order, and `None` deletes a row.
+/// Returns the rows of `below` with `changes` applied. Both inputs must be sorted by key. A `None` value
+/// deletes a row.
 pub(super) fn merge<'a>(
     below: impl Iterator<Item = (&'a [u8], &'a [u8])>,
     changes: impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)>,

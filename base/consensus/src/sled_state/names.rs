@@ -1,7 +1,7 @@
-//! Which of several sled databases in a directory counts.
+//! The naming scheme that determines which of several sled databases in a directory is the valid one.
 //!
-//! sled uses the path it was opened with until it is closed. So while a smaller copy replaces a database
-//! ([`database`](super::database)), each has a name of its own:
+//! sled uses the path it was opened with until it is closed. So while a database is being replaced by a
+//! smaller copy ([`database`](super::database)), each has its own name:
 //!
 //! ```text
 //! sled      the database, whenever the process starts
@@ -9,8 +9,8 @@
 //! sled.old  a database that was replaced and is being removed
 //! ```
 //!
-//! So after a crash at any instant, the lowest number is the right one: the former database is complete as long
-//! as it is there.
+//! After a crash at any point, the database with the lowest number is therefore the valid one, because the
+//! original database is complete as long as it exists.
 
 use std::fs;
 use std::io;
@@ -18,12 +18,13 @@ use std::path::{Path, PathBuf};
 
 use crate::directories::remove_directory;
 
-/// The database with this number.
+/// Returns the path of the database with this number.
 pub(crate) fn path(directory: &Path, number: u32) -> PathBuf {
     directory.join(if number == 0 { "sled".to_owned() } else { format!("sled.{number}") })
 }
 
-/// Keeps only the complete one of all databases, under the name `sled`. None of them may be open.
+/// Removes all databases except the complete one, and renames that one to `sled`. None of the databases may
+/// be open.
 pub(crate) fn settle(directory: &Path) -> io::Result<()> {
     remove_directory(&directory.join("sled.old"))?;
     let mut numbers = Vec::new();
@@ -48,7 +49,8 @@ pub(crate) fn settle(directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Removes a database that was replaced and is closed. The renaming makes the copy count, in one instant.
+/// Removes a database that has been replaced and closed. Renaming it first atomically makes the copy the
+/// valid database.
 pub(crate) fn remove_replaced(directory: &Path, number: u32) -> io::Result<()> {
     let old = directory.join("sled.old");
     remove_directory(&old)?;
@@ -73,10 +75,11 @@ mod tests {
         names.join(" ")
     }
 
-    /// Everything that a crash can leave.
+    /// Covers every state that a crash can leave behind.
     #[test]
     fn the_complete_database_is_kept() {
-        // The directories before and after. Each one after is followed by the name it had before.
+        // The directories before and after `settle`. Each remaining directory is followed by its original
+        // name.
         let cases = [
             ("", ""),
             ("sled", "sled=sled"),

@@ -1,6 +1,7 @@
-//! The files with the pages of a group, `state/pages/GROUP.NUMBER`.
+//! The files that contain a group's pages, `state/pages/GROUP.NUMBER`.
 //!
-//! Pages are only appended, and are durable before sled names them. A group has one file, and two while it is compacted.
+//! Pages are only appended, and are durable before sled references them. A group has one file, or two during
+//! compaction.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -13,10 +14,10 @@ use rustix::io::Errno;
 
 use crate::sled_state::leaf::Rows;
 
-/// Bytes that are written and synced at once. A longer sync would delay that of the log.
+/// Number of bytes that are written and synced in one step. A longer sync would delay the log's syncs.
 const SYNC_BYTES: usize = 4 << 20;
 
-/// Where a page is. In sled: these five numbers, little-endian.
+/// The location of a page. sled stores it as these five numbers, little-endian.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Place {
     pub(super) file: u32,
@@ -52,7 +53,7 @@ impl Place {
 pub(super) struct PageFiles(pub(super) BTreeMap<u32, File>);
 
 impl PageFiles {
-    /// The stored bytes of a page, if they have their checksum.
+    /// Reads the stored bytes of a page, and verifies their checksum.
     pub(super) fn read_page(&self, place: Place) -> io::Result<Vec<u8>> {
         let file = self.0.get(&place.file).ok_or_else(|| damaged(place, "has no file"))?;
         let mut page = vec![0; place.length as usize];
@@ -84,7 +85,7 @@ pub(super) fn open(path: &Path) -> io::Result<File> {
     File::options().read(true).write(true).create(true).truncate(false).open(path)
 }
 
-/// The numbers of the files of each group.
+/// Returns the numbers of each group's page files.
 pub(super) fn list(directory: &Path) -> io::Result<BTreeMap<GroupId, Vec<u32>>> {
     let mut files: BTreeMap<GroupId, Vec<u32>> = BTreeMap::new();
     let parse = |name: &str| {
@@ -99,22 +100,24 @@ pub(super) fn list(directory: &Path) -> io::Result<BTreeMap<GroupId, Vec<u32>>> 
     Ok(files)
 }
 
-/// Whether so many bytes may be written now.
+/// Returns whether there is enough free space to write the given number of bytes now.
 pub(super) type HasRoom<'a> = &'a dyn Fn(u64) -> bool;
 
-/// Fails as a full disk would, but leaves the last space to sled and the log.
+/// Fails with `ENOSPC` if there is not enough free space for `bytes`. This reserves the last free space for
+/// sled and the log.
 pub(super) fn need_room(has_room: HasRoom<'_>, bytes: u64) -> io::Result<()> {
     if has_room(bytes) { Ok(()) } else { Err(Errno::NOSPC.into()) }
 }
 
-/// Adds pages to the end of a file. Those that are not [kept](Appender::keep) are cut off when it is dropped.
+/// Appends pages to a file. Pages that have not been [kept](Appender::keep) are truncated when the appender
+/// is dropped.
 pub(super) struct Appender<'a> {
     file: File,
     number: u32,
     has_room: HasRoom<'a>,
-    /// The end of the pages that sled may name.
+    /// The end offset of the pages that sled may reference.
     kept: u64,
-    /// Where `unwritten` goes.
+    /// The file offset at which `unwritten` will be written.
     offset: u64,
     unwritten: Vec<u8>,
 }
@@ -134,7 +137,8 @@ impl<'a> Appender<'a> {
         Ok(Place { file: self.number, offset, length: page.len() as u32, rows, crc: crc32fast::hash(page) })
     }
 
-    /// Makes all pages durable and keeps them, if that leaves room for `more` bytes.
+    /// Makes all pages durable and keeps them. Fails if that would not leave free space for `more` additional
+    /// bytes.
     pub(super) fn keep(&mut self, more: u64) -> io::Result<()> {
         self.sync(more)?;
         self.kept = self.offset;
@@ -151,7 +155,8 @@ impl<'a> Appender<'a> {
 }
 
 impl Drop for Appender<'_> {
-    /// Otherwise each try on a full disk would take more of it. If this fails, the pages are garbage until the file is compacted.
+    /// Truncates the pages that were not kept, because otherwise each retry on a full disk would use up more
+    /// space. If truncation fails, the pages remain as garbage until the file is compacted.
     fn drop(&mut self) {
         if self.offset > self.kept || !self.unwritten.is_empty() {
             let _ = self.file.set_len(self.kept);

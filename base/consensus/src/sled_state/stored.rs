@@ -1,4 +1,5 @@
-//! The rows of one group in sled and in its pages. Any thread may read them while one writes.
+//! The stored rows of one group, in sled and in the group's pages. Any number of threads may read them while
+//! one thread writes.
 //!
 //! ```text
 //! group 0         u32 length, the applied row, and the rest of a write that is under way
@@ -6,7 +7,8 @@
 //! group 2 key     a loose row, which overrides the page of its leaf: 1 and the value, or 0 if the row is deleted
 //! ```
 //!
-//! `group` is two bytes, big-endian. The key of a leaf is [`escaped`]. A page may have rows outside the bounds of its leaf, which do not count.
+//! `group` is two bytes, big-endian. The key of a leaf is [`escaped`]. A page may contain rows outside the
+//! bounds of its leaf, which are ignored.
 
 use std::io;
 use std::ops::Bound;
@@ -27,7 +29,8 @@ use super::database::Database;
 use super::leaf::{Bounds, Layout, Leaf, Rows, merge, stored_bytes};
 use super::page_files::{self, Appender, HasRoom, PageFiles, Place};
 
-/// A scan leaves only its first leaves in the cache, so that a long one does not push out what is in use.
+/// Number of leaves that a scan adds to the cache. Later leaves are not cached, so that a long scan does not
+/// evict leaves that are in use.
 const CACHED_PER_SCAN: usize = 2;
 const PREFIX_BYTES: usize = 3;
 
@@ -38,7 +41,8 @@ pub(super) enum Kind {
     Loose = 2,
 }
 
-/// One change of sled. After each, the group has the same rows as before, but for those that the write is about.
+/// A single change to sled. After each such change, the group's rows are the same as before, except for the
+/// rows that the write modifies.
 pub(super) struct Change {
     pub(super) key: Vec<u8>,
     pub(super) value: Option<Vec<u8>>,
@@ -52,8 +56,8 @@ pub(super) fn untagged(value: &[u8]) -> Option<&[u8]> {
     value.strip_prefix(&[1])
 }
 
-/// Puts a 0 after each byte 255, which keeps the order of keys. sled's search backwards goes in circles, and then panics, if a node of its
-/// tree begins at a key with four such bytes in a row.
+/// Inserts a 0 after each byte 255, which preserves the order of keys. This works around a sled bug: its
+/// backward search loops and then panics if a tree node begins at a key with four consecutive bytes of 255.
 fn escaped(key: &[u8]) -> Vec<u8> {
     let mut escaped = Vec::with_capacity(key.len());
     for &byte in key {
@@ -74,9 +78,10 @@ pub(super) struct Stored {
     pub(super) group: GroupId,
     pub(super) common: Arc<Common>,
     pub(super) database: Arc<Database>,
-    /// It is also locked for each change of sled, so that a reader finds the entries of a leaf as they are at one instant.
+    /// The group's page files. This lock is also held for each change to sled, so that a reader sees a
+    /// consistent set of entries for a leaf.
     pub(super) files: RwLock<PageFiles>,
-    /// Of the pages that sled names.
+    /// Total size of the pages that sled references.
     pub(super) page_bytes: AtomicU64,
     cache: GroupCache,
 }
@@ -106,7 +111,8 @@ impl Stored {
         StorageError::of_state(format!("{}: rows of {}: {error}", self.common.pages.display(), self.group))
     }
 
-    /// What sled has of the leaf that a key is in. The caller has locked `files`, or is the writer.
+    /// Reads from sled the layout of the leaf that contains `key`. The caller must hold the `files` lock, or
+    /// be the group's writer.
     pub(super) fn layout(&self, key: &[u8]) -> Result<Layout, StorageError> {
         let leaves = self.key(Kind::Leaf, &[]);
         let at = self.key(Kind::Leaf, key);
@@ -136,7 +142,7 @@ impl Stored {
         Ok(Layout { bounds, page: page.transpose()?, loose })
     }
 
-    /// The rows of a leaf.
+    /// Reads the rows of a leaf: the rows of its page, merged with its loose rows.
     pub(super) fn rows(&self, files: &PageFiles, layout: &Layout) -> Result<Rows, StorageError> {
         let page = layout.page.map(|place| files.read_rows(place)).transpose();
         let page = page.map_err(|error| self.failed(error))?.unwrap_or_default();
@@ -152,7 +158,8 @@ impl Stored {
         Ok(rows)
     }
 
-    /// The leaf that a key is in. `is_cached`: it stays in memory.
+    /// Returns the leaf that contains `key`. If `is_cached` is true, a leaf that had to be read is added to
+    /// the cache.
     pub(super) fn leaf(&self, key: &[u8], is_cached: bool) -> Result<Arc<Leaf>, TableError> {
         if let Some(leaf) = self.cache.get(key) {
             return Ok(leaf);
@@ -166,9 +173,9 @@ impl Stored {
         Ok(leaf)
     }
 
-    /// Only the one writer of the group calls this.
+    /// Applies one change to sled and updates the cache. Only the group's single writer may call this.
     pub(super) fn change(&self, change: &Change) -> Result<(), StorageError> {
-        // This may wait for long, so it comes before the lock that readers need.
+        // Acquiring the writer may block for a long time, so do it before taking the lock that readers need.
         let writer = self.database.writer();
         let _unread = self.files.write();
         let before = writer.set(&change.key, change.value.as_deref())?;
@@ -187,7 +194,7 @@ impl Stored {
         Ok(())
     }
 
-    /// For the newest file, or for a new one.
+    /// Returns an appender for the newest page file, or for a new file if `is_new` is true.
     pub(super) fn appender<'a>(&self, is_new: bool, has_room: HasRoom<'a>) -> io::Result<Appender<'a>> {
         let newest = self.files.read().0.keys().next_back().copied();
         let number = newest.map_or(0, |newest| newest + u32::from(is_new));
@@ -200,7 +207,7 @@ impl Stored {
     }
 
     pub(super) fn remove_file(&self, number: u32) -> Result<(), StorageError> {
-        // To close the file frees its blocks, which readers should not wait for.
+        // Close the file outside the lock: closing it frees its blocks, and readers should not wait for that.
         let file = self.files.write().0.remove(&number);
         drop(file);
         std::fs::remove_file(self.path(number)).map_err(|error| self.failed(error))

@@ -1,4 +1,4 @@
-//! The state beside a map in memory: while it is written, compacted, copied and opened again.
+//! Compares the state with an in-memory map while it is written, compacted, copied and reopened.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -14,7 +14,7 @@ use super::*;
 use crate::space::bytes_below;
 
 const GROUP: GroupId = GroupId(257);
-/// So little that leaves are dropped from the cache all the time.
+/// A memory budget so small that leaves are constantly evicted from the cache.
 const MEMORY: u64 = 1 << 20;
 
 pub(super) fn open(directory: &Path, groups: impl Iterator<Item = GroupId> + Clone) -> SledState {
@@ -27,7 +27,7 @@ pub(super) fn open(directory: &Path, groups: impl Iterator<Item = GroupId> + Clo
     state
 }
 
-/// Commits changes. Returns what the commit has done.
+/// Commits changes to a group, and returns the resulting batch.
 pub(super) fn change(
     state: &mut SledState,
     group: GroupId,
@@ -56,7 +56,8 @@ fn write_all(state: &mut SledState) {
     }
 }
 
-/// A run of keys or scattered ones, mostly stored or mostly deleted, with values of any length.
+/// Generates changes to consecutive or scattered keys, which are mostly puts or mostly deletes, with values
+/// of varying length.
 pub(super) fn random_changes(chance: &mut ChaCha8Rng) -> Vec<(String, Option<Vec<u8>>)> {
     const KEYS: u32 = 5000;
     let first = chance.random_range(0..KEYS);
@@ -109,7 +110,7 @@ fn every_view_keeps_its_rows_whatever_is_written() {
             _ => {}
         }
         state.work(Instant::now() + WRITE_AFTER * chance.random_range(0..2)).unwrap();
-        // The workers write meanwhile.
+        // Compare several times, while the workers write concurrently.
         for _ in 0..5 {
             compare(state.table(GROUP), &model, &mut chance);
             kept.values().for_each(|(view, model)| compare(view, model, &mut chance));
@@ -135,7 +136,7 @@ fn many_rows_are_written_about_once_and_their_space_is_given_back() {
         }
         let pages = || bytes_below(&directory.path().join("state/pages"));
         assert!((4_000_000..5_000_000).contains(&pages()), "{} bytes of pages", pages());
-        // One row of each leaf at a time.
+        // Delete the rows in five passes, each of which touches every leaf.
         for rest in 0..5 {
             let keys = (0..10).flat_map(keys).skip(rest).step_by(5);
             change(&mut state, GROUP, keys.map(|key| (key, None)));
@@ -147,7 +148,7 @@ fn many_rows_are_written_about_once_and_their_space_is_given_back() {
     }
 }
 
-/// Each row is a leaf, so whole nodes of sled have such keys.
+/// Each row fills a leaf, so entire sled nodes consist of keys with runs of 0xff.
 #[test]
 fn leaves_are_found_whose_keys_have_runs_of_the_highest_byte() {
     let directory = tempfile::tempdir().unwrap();
@@ -218,7 +219,7 @@ fn a_list_of_pages_that_was_cut_short_is_not_read() {
     let mut state = open(directory.path(), [GROUP].into_iter());
     change(&mut state, GROUP, [("key".to_owned(), Some(vec![7]))]);
     state.close().unwrap();
-    // By its name, it is later than any other.
+    // The file's name makes it newer than any other page list.
     std::fs::write(directory.path().join("state/1/sled/snap.7FFFFFFFFFFFFFFF.generating"), "cut").unwrap();
     assert!(open(directory.path(), [GROUP].into_iter()).table(GROUP).get(b"key").unwrap().is_some());
 }

@@ -1,7 +1,9 @@
-//! A group's rows at one instant: those that are stored, and on top of them the changes that are still in memory.
+//! A view of a group's rows at one instant: the stored rows, overlaid with the changes that are still in
+//! memory.
 //!
-//! A copy of a view takes no time, and keeps its rows. The changes in memory are shared between copies. Stored rows are only overwritten
-//! with changes that every view has in memory, so no view notices (CS-10).
+//! Cloning a view is cheap, and the clone's rows never change. Clones share the in-memory changes. Stored
+//! rows are overwritten only with changes that every view already has in memory, so no view is affected
+//! (CS-10).
 
 use std::ops::Bound;
 use std::sync::{Arc, OnceLock};
@@ -13,13 +15,14 @@ use eggs_machine::{Row, Table, TableError};
 use super::stored::Stored;
 use crate::workers::Wake;
 
-/// `None` deletes a row. To change a copy clones one chunk of this many rows.
+/// In-memory changes by key, where `None` deletes a row. Modifying a clone copies only one chunk, of up to 32
+/// rows.
 pub(super) type Changes = immutable_chunkmap::map::Map<Bytes, Option<Bytes>, 32>;
 
-/// Shared by the views that were copied between the beginnings of two writes.
+/// A token shared by all views that were cloned between the start of one write and the start of the next.
 #[derive(Default)]
 pub(super) struct Generation {
-    /// Set if a write waits for the last of these views.
+    /// The callback to invoke when the generation's last view is dropped. Set if a write is waiting for that.
     pub(super) awaited_by: OnceLock<Wake>,
 }
 
@@ -34,15 +37,15 @@ impl Drop for Generation {
 #[derive(Clone, Default)]
 pub(crate) struct View {
     pub(super) recent: Changes,
-    /// The changes before those, which are being written.
+    /// The changes that precede `recent` and are being written.
     pub(super) writing: Changes,
-    /// `None` for a group that the store does not have.
+    /// The stored rows, or `None` for a group that the store does not have.
     pub(super) stored: Option<Arc<Stored>>,
     pub(super) generation: Arc<Generation>,
 }
 
 impl View {
-    /// The rows without the recent changes.
+    /// Returns the rows without the recent changes.
     pub(super) fn earlier(&self) -> impl Table + '_ {
         Changed { changes: &self.writing, below: self.stored.as_deref() }
     }

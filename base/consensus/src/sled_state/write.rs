@@ -1,7 +1,9 @@
-//! Writes the changes of a group. A few changes of a leaf become loose rows of sled, and many make it new pages.
+//! Writes the changes of a group. If a leaf has few changes, they are stored as loose rows in sled. If it has
+//! many, the leaf is rewritten into new pages.
 //!
-//! A batch of sled would stop all readers in the process. So the changes are made one by one, after all of them were noted in the group's
-//! head. sled recovers its writes in their order, so a start finds either none of them, or the note, and finishes them (CO-2).
+//! A sled batch would block all readers in the process. So the changes are first all recorded in the group's
+//! head, and then applied one by one. sled recovers its writes in order, so after a crash, startup finds
+//! either none of the changes, or the record from which it can finish them (CO-2).
 
 use std::collections::BTreeMap;
 use std::iter::Peekable;
@@ -14,21 +16,24 @@ use super::page_files::{Appender, HasRoom, Place, need_room};
 use super::stored::{Change, Kind, Stored, tagged, untagged};
 use super::view::Changes;
 
-/// Bytes of rows in a page, unless one row is longer. To read a row takes its whole page.
+/// Target size of the rows in a page, unless a single row is larger. Reading one row requires reading its
+/// whole page.
 const PAGE_BYTES: usize = 8 << 10;
-/// A leaf with fewer bytes is joined with the next one when it is written.
+/// A leaf smaller than this is merged with the next leaf when it is written.
 const PAGE_BYTES_MIN: usize = PAGE_BYTES / 8;
-/// A leaf with more loose rows, or bytes of them, gets a new page. sled writes each of its bytes about five times.
+/// Maximum number and total size of a leaf's loose rows. A leaf that exceeds either gets a new page, because
+/// sled writes each byte about five times.
 const LOOSE_ROWS_MAX: usize = 16;
 const LOOSE_BYTES_MAX: usize = PAGE_BYTES / 4;
-/// So does a leaf of whose page this part is deleted, because it may have only a few large rows.
+/// A leaf also gets a new page if more than `1 / DELETED_SHARE` of its page's rows are deleted, because the
+/// page may consist of only a few large rows.
 const DELETED_SHARE: usize = 4;
-/// sled writes each byte of a change about this often, with the note in the head.
+/// Approximate number of times that sled writes each byte of a change, including the record in the head.
 const SLED_FACTOR: u64 = 6;
 
 type RowChange<'a> = (&'a [u8], Option<&'a [u8]>);
 
-/// What a write will change in sled. Its pages are durable.
+/// The changes that a write will make to sled. The pages that they reference are already durable.
 pub(super) struct Plan<'a> {
     stored: &'a Stored,
     has_room: HasRoom<'a>,
@@ -37,8 +42,9 @@ pub(super) struct Plan<'a> {
 }
 
 impl<'a> Plan<'a> {
-    /// Appends pages, and changes nothing that readers or a start would see. A small change may need a whole page, so only this finds out
-    /// whether there is room.
+    /// Plans a write and appends its pages, without changing anything that readers or a restart would see. A
+    /// small change may require a whole page, so only planning can determine whether there is enough free
+    /// space.
     pub(super) fn new(
         stored: &'a Stored,
         changes: &Changes,
@@ -69,7 +75,8 @@ impl<'a> Plan<'a> {
         Ok(plan)
     }
 
-    /// Replaces a leaf by new pages. If few of its rows are left, they are joined with those of the next leaves.
+    /// Replaces a leaf with new pages. If few of its rows remain, they are merged with the rows of the
+    /// following leaves.
     fn pack<'c>(
         &mut self,
         mut leaf: Arc<Leaf>,
@@ -89,7 +96,8 @@ impl<'a> Plan<'a> {
             own = take_within(&leaf.layout, rest);
         }
         let leaves = self.write_pages(&replaced[0].bounds.lower, &rows)?;
-        // From the last to the first, so that each takes its keys from a page that still has all others.
+        // Add the leaves from last to first, so that each new leaf takes over its keys from an old page that
+        // still serves all the remaining keys.
         let add = |(lower, place): (&Vec<u8>, &Place)| Change {
             key: stored.key(Kind::Leaf, lower),
             value: Some(place.to_bytes()),
@@ -103,7 +111,8 @@ impl<'a> Plan<'a> {
         Ok(())
     }
 
-    /// Cuts rows into pages of about the same length. Returns them by their lower bounds, of which `lower` is the first.
+    /// Splits rows into pages of roughly equal size and appends them. Returns their locations by lower bound.
+    /// The first page's lower bound is `lower`.
     fn write_pages(&mut self, lower: &[u8], rows: &Rows) -> Result<BTreeMap<Vec<u8>, Place>, StorageError> {
         let total = rows.bytes().len();
         let length = total.div_ceil(total.div_ceil(PAGE_BYTES).max(1));
@@ -130,14 +139,15 @@ impl<'a> Plan<'a> {
         appender.add(&page.to_page(), page.count()).map_err(failed)
     }
 
-    /// Makes the changes. After a failure the group must be checked again.
+    /// Applies the planned changes. After a failure, the group must be checked again.
     pub(super) fn carry_out(self, applied: &AppliedRow) -> Result<(), StorageError> {
         let head = Head { applied: applied.clone(), unfinished: self.changes };
         if !head.unfinished.is_empty() {
             head.write(self.stored)?;
         }
         head.finish(self.stored)?;
-        // A start would have much to apply again if sled kept this in its buffer.
+        // Flush if pages were written, because a restart would have to reapply many commands if sled kept
+        // these changes in its buffer.
         self.appender.map_or(Ok(()), |_| self.stored.database.flush())
     }
 }
@@ -162,14 +172,15 @@ fn stays_loose(layout: &Layout, changes: &[RowChange<'_>]) -> bool {
     loose.len() <= LOOSE_ROWS_MAX && bytes <= LOOSE_BYTES_MAX && !layout.page.is_some_and(frees_much)
 }
 
-/// The applied row of a group, and the changes that its rows still need to fit it.
+/// A group's head record: its applied row, and the changes that must still be made for the stored rows to
+/// match it.
 pub(super) struct Head {
     applied: AppliedRow,
     unfinished: Vec<Change>,
 }
 
 impl Head {
-    /// `None` if the group has no valid head.
+    /// Reads a group's head. Returns `None` if the group has no valid head.
     pub(super) fn read(stored: &Stored) -> Result<Option<Head>, StorageError> {
         let bytes = stored.database.read(|tree| tree.get(stored.key(Kind::Head, &[])))?;
         Ok(bytes.and_then(|bytes| Head::parse(&bytes)))
@@ -196,7 +207,7 @@ impl Head {
         stored.database.writer().set(&stored.key(Kind::Head, &[]), Some(&value)).map(drop)
     }
 
-    /// Makes the changes, also if some of them were made before.
+    /// Applies the unfinished changes. This is safe even if some of them have already been applied.
     pub(super) fn finish(mut self, stored: &Stored) -> Result<AppliedRow, StorageError> {
         std::mem::take(&mut self.unfinished).iter().try_for_each(|change| stored.change(change))?;
         self.write(stored)?;

@@ -1,4 +1,4 @@
-//! The bytes of a snapshot file. The layout is described at the top of [`snapshot_files`](super).
+//! Encodes and decodes snapshot files. The layout is described at the top of [`snapshot_files`](super).
 
 use std::fs::File;
 use std::io::{self, BufReader, Read};
@@ -17,11 +17,11 @@ const MAGIC: &[u8; 8] = b"EGGSSNAP";
 const VERSION: u32 = 2;
 /// Length of the footer without the membership.
 const FOOTER_BYTES_MIN: usize = 40;
-/// Room for twice as many members as there may be, at twenty bytes each.
+/// Maximum length of the footer. Allows for twice the maximum number of members, at twenty bytes each.
 const FOOTER_BYTES_MAX: usize = FOOTER_BYTES_MIN + 64 + 20 * 2 * limits::MEMBERS_MAX;
-/// Length and checksum of the footer.
+/// Size of the trailer, which holds the footer's length and checksum.
 const TAIL_BYTES: usize = 8;
-/// A longer page is invalid (rows are bounded by messages of 8 MiB).
+/// Maximum length of a valid page. Rows are bounded by the message size limit of 8 MiB.
 const PAGE_BYTES_MAX: u32 = 1 << 30;
 
 pub(super) fn encode_header(group: GroupId) -> [u8; 16] {
@@ -32,7 +32,7 @@ pub(super) fn encode_header(group: GroupId) -> [u8; 16] {
     header
 }
 
-/// Everything after the last page.
+/// Encodes everything that follows the last page: the end marker, the footer and the trailer.
 pub(super) fn encode_end(meta: &SnapshotMeta) -> Vec<u8> {
     let mut footer = Vec::with_capacity(FOOTER_BYTES_MAX);
     footer.extend_from_slice(&meta.index.to_le_bytes());
@@ -55,7 +55,7 @@ fn decode_footer(footer: &[u8]) -> Option<SnapshotMeta> {
     Some(SnapshotMeta { index: number(0), term: number(8), hash, bytes: number(32), membership })
 }
 
-/// The footer of a file, after a check of the header.
+/// Checks the header of a snapshot file, and reads its footer.
 pub(super) fn read_meta(path: &Path, file: &File) -> Result<SnapshotMeta, StorageError> {
     let io_error = |error: io::Error| match error.kind() {
         io::ErrorKind::UnexpectedEof => damaged(path, "too short"),
@@ -91,7 +91,8 @@ fn check_version(path: &Path, header: &[u8; 16]) -> Result<(), StorageError> {
     Ok(())
 }
 
-/// The page at `at` (0 for the first), and where the next one begins; `None` after the last.
+/// Reads the page at offset `at` (0 for the first page), and returns it with the offset of the next page.
+/// Returns `None` after the last page.
 pub(super) fn read_page(
     path: &Path,
     file: &File,
@@ -129,8 +130,8 @@ pub(super) fn read_page(
     Ok(Some((Bytes::from(page), at + 8 + u64::from(length))))
 }
 
-/// Where a snapshot ends, whatever comes after that. `None` if its pages are not right or no footer follows
-/// them.
+/// Returns the offset at which a snapshot ends, ignoring any bytes after it. Returns `None` if its pages are
+/// invalid or are not followed by a footer.
 pub(super) fn end(path: &Path, file: &File, group: GroupId) -> Option<u64> {
     let mut at = 0;
     while let Some((_, next)) = read_page(path, file, group, at).ok()? {
@@ -140,7 +141,7 @@ pub(super) fn end(path: &Path, file: &File, group: GroupId) -> Option<u64> {
     let at = at.max(encode_header(group).len() as u64) + 4;
     let mut rest = Vec::new();
     At { file, at }.take((FOOTER_BYTES_MAX + TAIL_BYTES) as u64).read_to_end(&mut rest).ok()?;
-    // The length of the footer follows it.
+    // The footer's length is stored after the footer, so try each possible length.
     let is_footer = |length: &usize| {
         let (footer, tail) = rest.split_at(*length);
         tail.starts_with(&(*length as u32).to_le_bytes())
@@ -151,7 +152,7 @@ pub(super) fn end(path: &Path, file: &File, group: GroupId) -> Option<u64> {
     Some(at + (length + TAIL_BYTES) as u64)
 }
 
-/// Calls `each` with every page. Returns where the file should end.
+/// Calls `each` for every page. Returns the offset at which the file should end.
 pub(super) fn read_pages(
     path: &Path,
     file: &File,
@@ -190,7 +191,8 @@ pub(super) fn read_pages(
     let mut end = Vec::new();
     let max = (FOOTER_BYTES_MAX + TAIL_BYTES) as u64;
     (&mut reader).take(max).read_to_end(&mut end).map_err(io_error)?;
-    // The footer itself is checked where it is read. Here it only has to follow the pages at once.
+    // The footer's contents are verified when it is read. Here, only check that it directly follows the
+    // pages.
     let length =
         end.len().checked_sub(TAIL_BYTES).and_then(|length| Some((length, end.get(length..length + 4)?)));
     if length.is_none_or(|(length, stored)| stored != (length as u32).to_le_bytes()) {
@@ -199,7 +201,7 @@ pub(super) fn read_pages(
     Ok(at + 4 + end.len() as u64)
 }
 
-/// Reads a file from a position of its own, whatever others read of it.
+/// A reader that keeps its own file offset, independent of other readers of the same file.
 struct At<'a> {
     file: &'a File,
     at: u64,

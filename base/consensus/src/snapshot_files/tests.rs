@@ -1,4 +1,5 @@
-//! Taking, sending, receiving and installing. Every byte of a file is checked.
+//! Tests for taking, sending, receiving and installing snapshots, including that every byte of a file is
+//! verified.
 
 use eggs_consensus_core::{AppliedRow, Membership};
 use eggs_machine::hash::StateHash;
@@ -82,7 +83,7 @@ fn a_snapshot_reads_back_and_replaces_the_older() {
         assert_eq!(files.latest(GROUP).unwrap(), Some(meta));
         assert_eq!(read(&files), rows);
     }
-    // This one took longer to write than another store's took to arrive.
+    // Simulate a local snapshot that finishes after a newer snapshot from another store has arrived.
     assert!(try_take(&files, 15, &[]).is_err());
     assert_eq!(files.latest(GROUP).unwrap().unwrap().index, 20);
     files.remove(GROUP).unwrap();
@@ -116,7 +117,7 @@ fn many_are_taken_at_once_and_none_of_a_group_that_is_gone() {
     assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 99);
 }
 
-/// The disk was full, and has room again.
+/// Simulates a snapshot that was abandoned on a full disk, followed by another after space was freed.
 #[test]
 fn what_is_left_of_a_snapshot_that_was_given_up_does_not_get_into_the_next() {
     let directory = tempfile::tempdir().unwrap();
@@ -130,7 +131,7 @@ fn what_is_left_of_a_snapshot_that_was_given_up_does_not_get_into_the_next() {
     assert_eq!(read(&files), few);
 }
 
-/// Earlier versions left such files.
+/// Earlier versions could leave extra bytes after the end of a snapshot.
 #[test]
 fn bytes_after_a_whole_snapshot_are_cut_off() {
     let directory = tempfile::tempdir().unwrap();
@@ -206,7 +207,7 @@ fn pieces_make_the_same_snapshot_elsewhere_also_across_a_restart() {
     let at = (77, 2);
     assert_eq!(from.piece(GROUP, (77, 3), 0, 100).unwrap(), None);
     assert_eq!(from.piece(GroupId(4), at, 0, 100).unwrap(), None);
-    // What was received of an older snapshot is removed.
+    // This partly received older snapshot should be removed when the newer one arrives.
     to.receive(GROUP, (5, 1), 0, b"old").unwrap();
     let mut pieces = 0;
     loop {

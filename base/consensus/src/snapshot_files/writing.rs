@@ -1,4 +1,4 @@
-//! Writes snapshots and makes them durable, each on a worker.
+//! Writes snapshots and makes them durable. Each snapshot is written by a worker thread.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -17,14 +17,16 @@ use crate::directories::sync_directory;
 use crate::space::Space;
 use crate::workers::{UPKEEP, Wake};
 
-/// Bytes that are written and synced at once. A longer sync would delay that of the log.
+/// Number of bytes that are written and synced in one step. A longer sync would delay the log's syncs.
 const SYNC_BYTES: usize = 4 << 20;
 
 type Taken = (GroupId, Result<SnapshotMeta, StorageError>);
-/// Set if a snapshot must not be put in place any more. It is locked while that happens.
+/// A flag that cancels a snapshot, so that it is not moved into place. The lock is held while the snapshot is
+/// being moved into place.
 type GivenUp = Arc<Mutex<bool>>;
 
-/// The file of a snapshot that is being written. It is removed unless it is finished.
+/// Writes the temporary file of a new snapshot. The file is removed on drop unless it has been moved into
+/// place.
 pub(crate) struct SnapshotWriter {
     space: Arc<Space>,
     file: File,
@@ -32,7 +34,7 @@ pub(crate) struct SnapshotWriter {
     destination: PathBuf,
     unwritten: Vec<u8>,
     row_bytes: u64,
-    /// Up to this many bytes of rows, the snapshot frees space.
+    /// The snapshot counts as freeing space as long as its rows total at most this many bytes.
     freeing_bytes: u64,
 }
 
@@ -43,7 +45,8 @@ impl SnapshotWriter {
         group: GroupId,
         freeing_bytes: u64,
     ) -> Result<Self, StorageError> {
-        /// A snapshot that was given up may still have its file when the next one begins.
+        /// Makes the file names unique, because a cancelled snapshot's file may still exist when the next
+        /// snapshot begins.
         static FILES: AtomicU64 = AtomicU64::new(0);
         let path = directory.join(format!("{:05}.{}.taking", group.0, FILES.fetch_add(1, Ordering::Relaxed)));
         Ok(SnapshotWriter {
@@ -84,13 +87,14 @@ impl SnapshotWriter {
         self.file.sync_data()
     }
 
-    /// Makes the file whole and durable.
+    /// Writes the footer and syncs the file.
     pub(crate) fn end(&mut self, meta: &SnapshotMeta) -> Result<(), StorageError> {
         self.unwritten.extend(format::encode_end(meta));
         self.sync().map_err(|error| failed(&self.path, &error))
     }
 
-    /// Makes the whole file the group's newest snapshot. That is durable once the directory is synced.
+    /// Makes the completed file the group's newest snapshot. The rename is durable once the directory is
+    /// synced.
     pub(crate) fn put_in_place(&self, meta: &SnapshotMeta) -> Result<(), StorageError> {
         move_into_place(meta, &self.path, &self.destination)
     }
@@ -98,7 +102,7 @@ impl SnapshotWriter {
 
 impl Drop for SnapshotWriter {
     fn drop(&mut self) {
-        // What stays is removed by the next start.
+        // If the removal fails, the next start removes the file.
         let _ = fs::remove_file(&self.path);
     }
 }
@@ -106,7 +110,7 @@ impl Drop for SnapshotWriter {
 /// The snapshots that workers are taking.
 pub(super) struct Writing {
     wake: Wake,
-    /// Those whose results are awaited.
+    /// The cancellation flag of each snapshot whose result is still wanted.
     awaited: BTreeMap<GroupId, GivenUp>,
     running: usize,
     reporter: mpsc::Sender<(GivenUp, Taken)>,
@@ -148,7 +152,7 @@ impl Writing {
         }
     }
 
-    /// Gives up the snapshot of a group, and drops its result.
+    /// Cancels a group's snapshot, and discards its result.
     pub(super) fn forget(&mut self, group: GroupId) {
         self.give_up(group);
         self.awaited.remove(&group);
@@ -169,7 +173,8 @@ impl Writing {
 }
 
 impl Drop for Writing {
-    /// No worker may put a snapshot in place under the next opening.
+    /// Cancels and waits for all workers, so that none moves a snapshot into place after the directory has
+    /// been reopened.
     fn drop(&mut self) {
         self.awaited.keys().for_each(|&group| self.give_up(group));
         (0..self.running).for_each(|_| drop(self.reports.recv()));
@@ -191,7 +196,7 @@ fn write(
             break meta.clone();
         }
     };
-    // The changes of the group cannot be written while its table is kept.
+    // Release the group's table now, because the group's changes cannot be written while it is held.
     drop(taking);
     writer.end(&meta)?;
     let is_given_up = given_up.lock();

@@ -1,4 +1,5 @@
-//! How a stream ends: the side that reads it says why, and the side that writes it hears that.
+//! How a stream ends: the receiving side sends a farewell message with the reason, and the sending side reads
+//! it.
 
 use std::io;
 use std::time::Duration;
@@ -12,14 +13,14 @@ use tokio_util::codec::FramedRead;
 
 use super::frames::{self, Frames};
 
-/// A stream is closed at the latest this long after it was refused.
+/// Maximum time between rejecting a stream and closing it.
 const FAREWELL_MAX: Duration = Duration::from_secs(1);
-/// Longer than any farewell.
+/// Size limit for a farewell message, larger than any real one.
 const FAREWELL_BYTES_MAX: usize = 4 << 10;
 
 pub(super) const STOPPED: &str = "this store has stopped";
 
-/// Why a stream is ended, in one line.
+/// The reason for ending a stream, as one line of text.
 #[derive(Debug)]
 pub(super) struct Refusal(pub(super) String);
 
@@ -33,8 +34,8 @@ pub(super) fn refused(why: impl Into<String>) -> Refusal {
     Refusal(why.into())
 }
 
-/// Tells the other side why the stream ends, and reads the rest of it. If it were closed before its end was
-/// read, it would be reset, and the message lost.
+/// Sends the peer the reason why the stream ends, and then drains the stream. Closing it with unread data
+/// would reset the connection and lose the message.
 pub(super) async fn say_farewell(mut stream: Socket, why: String) {
     let mut frame = BytesMut::new();
     frames::encode(&pb::PeerFarewell { why }, &mut frame);
@@ -45,16 +46,16 @@ pub(super) async fn say_farewell(mut stream: Socket, why: String) {
         while stream.read(&mut rest).await? > 0 {}
         Ok::<(), io::Error>(())
     };
-    // It does not matter if the other side does not listen.
+    // Ignore errors, because it does not matter whether the peer receives the message.
     let _ = tokio::time::timeout(FAREWELL_MAX, part).await;
 }
 
-/// Why the other side ends the stream, or `None` if it does not say.
+/// Reads the peer's reason for ending the stream. Returns `None` if the stream ends without one.
 pub(super) async fn hear_farewell(stream: impl AsyncRead + Unpin) -> io::Result<Option<String>> {
     let mut words = FramedRead::new(stream, Frames::<pb::PeerFarewell>::new(FAREWELL_BYTES_MAX));
     match words.next().await.transpose() {
         Ok(farewell) => Ok(farewell.map(|farewell| farewell.why.replace('\n', " "))),
-        // An encrypted stream ends like this if its other side was killed.
+        // An encrypted stream ends with this error if the peer was killed.
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(None),
         Err(error) => Err(error),
     }

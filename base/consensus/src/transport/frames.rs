@@ -1,5 +1,5 @@
-//! The layout of messages on a stream: its magic, then frames of `length: u32 | crc: u32 | message`,
-//! little-endian. The CRC-32 is that of the message's bytes.
+//! The layout of messages on a stream: a magic string, followed by frames of
+//! `length: u32 | crc: u32 | message`, little-endian. The CRC-32 covers the message's bytes.
 
 use std::io;
 use std::marker::PhantomData;
@@ -18,20 +18,21 @@ const HEAD_BYTES: usize = 8;
 pub(super) fn encode(message: &impl Message, to: &mut BytesMut) {
     let length = message.encoded_len();
     to.reserve(HEAD_BYTES + length);
-    // The fallback is longer than any batch, so it would be refused.
+    // The fallback length exceeds the batch limit, so the receiver would reject the frame.
     to.put_u32_le(u32::try_from(length).unwrap_or(u32::MAX));
     let crc_at = to.len();
     to.put_u32_le(0);
-    // This cannot fail, because the room was reserved.
+    // This cannot fail, because the capacity was reserved above.
     let _ = message.encode(to);
     let crc = crc32fast::hash(&to[crc_at + 4..]);
     to[crc_at..crc_at + 4].copy_from_slice(&crc.to_le_bytes());
 }
 
-/// Splits the bytes of a stream into messages. After an error the stream is useless.
+/// Decodes the bytes of a stream into messages. After an error, the stream cannot be used any more.
 #[derive(Debug)]
 pub(super) struct Frames<M> {
-    /// The longest message. If a frame announces more, it is refused and not waited for.
+    /// Maximum message length. A frame that announces a greater length is rejected without waiting for its
+    /// data.
     bytes_max: usize,
     message: PhantomData<fn() -> M>,
 }

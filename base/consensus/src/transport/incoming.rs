@@ -1,5 +1,5 @@
-//! Accepts the streams to a store here. Strangers are refused, and a newer stream of a peer ends the one
-//! before.
+//! Accepts streams to the stores in this process. Unauthenticated peers are rejected, and a new stream from a
+//! peer replaces its previous stream.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -24,14 +24,14 @@ use super::frames::{self, Frames};
 use super::stream::{Intake, ROOM_UNITS};
 use crate::shared::Shared;
 
-/// A stream must greet within this time.
+/// Maximum time to wait for the greeting on a new stream.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(5);
-/// Bytes that are accepted from a stranger.
+/// Maximum size of a greeting, which is all that an unauthenticated peer may send.
 const GREETING_BYTES_MAX: usize = 1 << 10;
-/// Refused strangers that are remembered, so that each is logged once.
+/// Maximum number of rejections that are remembered so that each is logged only once.
 const REFUSED_MAX: usize = 64;
 
-/// Answers the other stores on behalf of one store.
+/// Handles the streams from other stores on behalf of one store.
 #[derive(Clone)]
 pub struct PeerHandler {
     store: Arc<Store>,
@@ -39,9 +39,10 @@ pub struct PeerHandler {
 
 struct Store {
     shared: Arc<Shared>,
-    /// The stream of each peer. A newer one ends the one before.
+    /// A token that cancels the current stream of each peer. A new stream cancels the previous one.
     streams: Mutex<BTreeMap<StoreId, CancellationToken>>,
-    /// The room of each peer, shared by its streams: what one has left behind counts against the next.
+    /// The buffer budget of each peer. All streams of a peer share it, so unprocessed data from an old stream
+    /// counts against the next stream.
     rooms: Mutex<BTreeMap<StoreId, Arc<Semaphore>>>,
     refused: Mutex<BTreeSet<(u64, String)>>,
 }
@@ -52,7 +53,7 @@ impl fmt::Debug for PeerHandler {
     }
 }
 
-/// Accepts the streams to all stores behind a port.
+/// Returns a handler that accepts the streams to all stores that share a port.
 pub fn peer_streams(handlers: Vec<PeerHandler>) -> Arc<dyn Streams> {
     let stores = handlers.into_iter().map(|handler| (handler.store.shared.store, handler)).collect();
     Arc::new(Port { stores: Arc::new(stores) })
@@ -96,7 +97,8 @@ impl Streams for Port {
     }
 }
 
-/// The store that a new stream is for, and the one it is from. `None` if it ended without a greeting.
+/// Reads and checks the greeting of a new stream. Returns the handler of the destination store and the id of
+/// the sending store, or `None` if the stream ended without a greeting.
 async fn greeted<'a>(
     stores: &'a BTreeMap<StoreId, PeerHandler>,
     greetings: &mut FramedRead<Socket, Frames<pb::PeerGreeting>>,
@@ -125,7 +127,7 @@ impl PeerHandler {
         PeerHandler { store: Arc::new(store) }
     }
 
-    /// Returns the store that a stream is from, if its greeting is good.
+    /// Checks a greeting, and returns the sending store if it is valid.
     fn admit(&self, greeting: &pb::PeerGreeting) -> Result<StoreId, Refusal> {
         let refusal = match self.check(greeting) {
             Ok(from) => {

@@ -1,4 +1,4 @@
-//! What waits for one store, and how it is sent.
+//! The queue of outgoing messages for one store, and the code that sends them.
 
 use std::collections::VecDeque;
 use std::io;
@@ -14,12 +14,12 @@ use super::{BATCH_BYTES_MAX, frames, label, snapshot_bytes};
 use crate::labels::Labels;
 use crate::peer_codec;
 
-/// Limit of what waits for one store; the rest is dropped. A heartbeat waits behind all of it, for well under
-/// an election timeout.
+/// Maximum size of the queue for one store. Further messages are dropped. A heartbeat waits behind the whole
+/// queue, which takes well under an election timeout.
 const QUEUE_BYTES_MAX: usize = 16 << 20;
 const QUEUE_MESSAGES_MAX: usize = 65_536;
 
-/// Connects the consensus thread, which pushes, and the task that keeps the stream.
+/// The queue between the consensus thread, which pushes messages, and the task that owns the stream.
 pub(super) struct Link {
     waiting: Mutex<Waiting>,
     ready: Notify,
@@ -38,7 +38,7 @@ struct Waiting {
 }
 
 impl Waiting {
-    /// Removes and returns as much of what waits as fits one batch.
+    /// Removes and returns as many queued messages as fit in one batch.
     fn take(&mut self) -> Option<Taken> {
         let heartbeat = self.heartbeat?;
         let mut bytes = 0;
@@ -75,7 +75,7 @@ impl Link {
         }
     }
 
-    /// Returns false if there was no room for all of it.
+    /// Queues a batch. Returns false if its messages were dropped because the queue is full.
     pub(super) fn push(&self, batch: PeerBatch) -> bool {
         let bytes: usize = batch.messages.iter().map(|(_, message)| peer_codec::cost(message)).sum();
         let mut waiting = self.waiting.lock();
@@ -94,7 +94,7 @@ impl Link {
         fits
     }
 
-    /// Encodes what was taken.
+    /// Encodes a batch as a frame, and updates the metrics.
     fn frame(&self, (heartbeat, messages): Taken) -> BytesMut {
         for (_, message) in &messages {
             if let Some((bytes, last)) = snapshot_bytes(message) {
@@ -118,7 +118,7 @@ impl Link {
         }
     }
 
-    /// Writes what is pushed to the stream, until that fails.
+    /// Writes queued messages to the stream until a write fails, and returns the error.
     pub(super) async fn pump(&self, writer: &mut (impl AsyncWrite + Unpin)) -> io::Error {
         loop {
             let taken = self.waiting.lock().take();
@@ -132,14 +132,14 @@ impl Link {
         }
     }
 
-    /// Drops what waits, because the stream is gone.
+    /// Drops the queued messages. Called when the stream has ended.
     pub(super) fn clear(&self) {
         let dropped = std::mem::take(&mut *self.waiting.lock());
         self.dropped.increment(dropped.messages.len() as u64);
     }
 }
 
-/// Writes a frame, and sends it on at once.
+/// Writes a frame and flushes it immediately.
 pub(super) async fn write(writer: &mut (impl AsyncWrite + Unpin), frame: &[u8]) -> io::Result<()> {
     writer.write_all(frame).await?;
     writer.flush().await
@@ -188,7 +188,7 @@ mod tests {
         assert_eq!((heartbeat.sent_at, messages.len()), (2, 3));
         assert!(taken(&link).is_none());
 
-        // A message that is longer than a batch goes alone, and the rest in batches.
+        // A message that exceeds the batch size is sent alone, and the remaining messages are batched.
         assert!(link.push(batch(3, 1, BATCH_BYTES_MAX + 1)));
         assert!(link.push(batch(4, 4, BATCH_BYTES_MAX / 5)));
         assert!(!link.push(batch(5, 2, BATCH_BYTES_MAX)));
@@ -205,10 +205,11 @@ mod tests {
         assert!(taken(&link).is_none());
     }
 
-    /// Both ends of a stream that accepts little at a time.
+    /// Returns both ends of a stream with small socket buffers.
     async fn stream(encrypted: bool) -> (Socket, Socket) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        // A buffer that shrinks after the handshake drops what the sender was promised room for, and TCP then waits to send it again.
+        // Set the buffer size before the handshake. Shrinking it afterwards drops data within the advertised
+        // window, and TCP then waits before retransmitting.
         rustix::net::sockopt::set_socket_recv_buffer_size(&listener, 4096).unwrap();
         let write = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         write.set_nodelay(true).unwrap();
@@ -223,7 +224,7 @@ mod tests {
         (Either::Right(write.unwrap()), Either::Right(read.unwrap()))
     }
 
-    /// Nothing is torn, lost or out of order while one thread pushes and another one writes.
+    /// No frame is torn, lost or reordered while one thread pushes and another one writes.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn frames_stay_whole() {
         for (encrypted, batches) in [(false, 3000), (true, 600)] {
@@ -243,7 +244,7 @@ mod tests {
             let link = Arc::clone(&link);
             std::thread::spawn(move || {
                 for n in 1..=batches {
-                    // Sometimes one that is longer than the buffers of the stream.
+                    // Occasionally send a message that is larger than the stream's buffers.
                     let bytes = if n % 500 == 0 { 128 << 10 } else { (n % 700) as usize };
                     assert!(link.push(batch(n, 1, bytes)));
                     if n % 16 == 0 {

@@ -1,4 +1,4 @@
-//! Keeps the streams to the other stores.
+//! Maintains the outgoing streams to the other stores.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -22,20 +22,21 @@ use super::frames;
 use super::link::{self, Link};
 use crate::shared::{Joined, Shared};
 
-/// Connecting within a cluster takes a round trip. If it takes longer than this, packets were lost, and a
-/// fresh attempt succeeds sooner than the kernel's ever slower repetitions.
+/// Timeout for one connection attempt. Connecting within a cluster takes one round trip. If it takes longer
+/// than this, packets were lost, and a new attempt succeeds sooner than the kernel's retransmissions, which
+/// keep backing off.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// The kernel gives up a connection whose bytes are not acknowledged, or not read, for this long. Heartbeats
-/// make sure that there are some. With a shorter time, a peer that is held up by its disk would lose what it
-/// has not read yet.
+/// The TCP user timeout: the kernel closes a connection whose data stays unacknowledged or unread for this
+/// long. Heartbeats ensure that there is always data. With a shorter timeout, a peer that is stalled by its
+/// disk would lose the data that it has not read yet.
 const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(3);
-/// When a stream breaks, the peer's reason may still be on its way for this long.
+/// Time to wait for the peer's farewell message after a stream breaks.
 const FAREWELL_WAIT: Duration = Duration::from_millis(100);
-/// Time between attempts to open a stream. It doubles each time, and the actual time is a random one below
-/// it.
+/// Bounds of the backoff between attempts to open a stream. The backoff doubles after each attempt, and the
+/// actual delay is a random time below it.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
-/// A stream that lasted this long was good, so the next wait is short again.
+/// A stream that lasted this long counts as healthy, and resets the backoff.
 const GOOD_STREAM: Duration = Duration::from_secs(2);
 
 /// The streams to all peers; owned by the consensus thread.
@@ -61,7 +62,7 @@ impl Outbox {
         Outbox { shared, runtime, peers: BTreeMap::new() }
     }
 
-    /// Returns false if there was no room for all of it.
+    /// Queues a batch for a store. Returns false if its messages were dropped because the queue is full.
     pub(crate) fn send(&mut self, to: StoreId, batch: PeerBatch) -> bool {
         let peer = self.peers.entry(to).or_insert_with(|| {
             let link = Arc::new(Link::new(&self.shared.labels, to));
@@ -72,12 +73,12 @@ impl Outbox {
     }
 }
 
-/// Keeps the stream to one store.
+/// The task that maintains the stream to one store.
 struct Sender {
     shared: Arc<Shared>,
     link: Arc<Link>,
     to: StoreId,
-    /// Why the last stream ended, as it was last logged.
+    /// The last logged reason why a stream ended.
     told: Option<String>,
 }
 
@@ -87,7 +88,8 @@ impl Sender {
         let mut addresses = self.shared.addresses.subscribe();
         let mut backoff = BACKOFF_MIN;
         loop {
-            // This never returns: both senders are in `shared`, which is kept.
+            // The `else` branch is never taken, because both watch senders are in `shared`, which this task
+            // keeps alive.
             let Some((joined, address)) = self.whither(&mut joined, &mut addresses).await else { return };
             self.link.wait().await;
             let started = Instant::now();
@@ -153,7 +155,8 @@ impl Sender {
         let mut words = pin!(hear_farewell(reader));
         let error = tokio::select! {
             biased;
-            // This comes first, so that the secret is not written to a peer that may no longer see it (WI-11, WI-14).
+            // Poll this branch first, so that the secret is not sent to a peer that is no longer allowed to
+            // see it (WI-11, WI-14).
             why = joined.secret.trust().plain_ends(), if is_plain => return why.to_string(),
             words = &mut words => return match words {
                 Ok(Some(words)) => words,
@@ -168,7 +171,7 @@ impl Sender {
         }
     }
 
-    /// Logs a reason once, for as long as it stays the same.
+    /// Logs why a stream ended, unless the reason is the same as last time.
     fn ended(&mut self, address: &str, why: String) {
         if self.told.as_ref() != Some(&why) {
             tracing::warn!(host = self.shared.name, peer = %self.to, %address, %why, "no stream to the peer");
@@ -186,14 +189,14 @@ async fn connect(address: &str) -> io::Result<TcpStream> {
     Ok(stream)
 }
 
-/// Waits until the peer has another address.
+/// Waits until the peer's address changes.
 async fn moved(addresses: &mut watch::Receiver<Arc<BTreeMap<StoreId, String>>>, to: StoreId, address: &str) {
-    // The sender of addresses outlives this. Without it, no peer moves.
+    // Ignore the error: the watch sender outlives this call, and no address could change without it.
     let _ = addresses.wait_for(|known| known.get(&to).is_none_or(|known| known != address)).await;
 }
 
 fn jittered(backoff: Duration) -> Duration {
-    // Without entropy there is no jitter.
+    // If no entropy is available, wait for the full backoff without jitter.
     let drawn = getrandom::u32().unwrap_or(u32::MAX);
     backoff.mul_f64(0.5 + f64::from(drawn) / f64::from(u32::MAX) / 2.0)
 }

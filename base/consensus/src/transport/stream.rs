@@ -1,4 +1,4 @@
-//! Reads the stream of one peer, once its greeting was checked.
+//! Reads the stream from one peer after its greeting has been checked.
 
 use std::io;
 use std::sync::Arc;
@@ -20,19 +20,20 @@ use crate::inbox::Mail;
 use crate::peer_codec;
 use crate::shared::Shared;
 
-/// Bytes that are read from a peer at once.
+/// Size of the read buffer for a peer's stream.
 const READ_BYTES: usize = 64 << 10;
-/// A peer that has nothing to say sends heartbeats. If a stream is silent for longer than this, its host has
-/// vanished, or it waits for bytes that a damaged length announced.
+/// Idle timeout for a stream. An idle peer still sends heartbeats, so if no frame arrives for this long,
+/// either the peer's host has disappeared or the reader is waiting for bytes that a corrupt length announced.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
-/// When the port should close, streams stay open for this long, so that what is in flight can be committed.
+/// Time for which streams stay open after the port is told to close, so that commands in flight can be
+/// committed.
 const PARTING: Duration = Duration::from_millis(500);
 const ROOM_UNIT: usize = 1 << 10;
-/// Limit of what waits for the consensus thread from one peer, in units of [`ROOM_UNIT`]. When it is reached,
-/// the stream is not read.
+/// Maximum amount of data from one peer that may wait for the consensus thread, in units of [`BUDGET_UNIT`].
+/// While the limit is reached, the stream is not read.
 pub(super) const ROOM_UNITS: usize = 16 << 10;
 
-/// Passes what one stream brings to the consensus thread.
+/// Forwards the batches from one stream to the consensus thread.
 pub(super) struct Intake {
     shared: Arc<Shared>,
     from: StoreId,
@@ -58,15 +59,15 @@ impl Intake {
         }
     }
 
-    /// Reads the stream until it ends. `replaced` is cancelled when a newer stream of the same peer has come,
-    /// `stop` when the port should close.
+    /// Reads the stream until it ends. `replaced` is cancelled when the same peer opens a newer stream, and
+    /// `stop` is cancelled when the port should close.
     pub(super) async fn receive(
         &self,
         batches: &mut FramedRead<Socket, Frames<pb::PeerBatch>>,
         replaced: &CancellationToken,
         stop: &CancellationToken,
     ) -> Result<(), Refusal> {
-        // Until the greeting was checked, a small buffer was enough.
+        // Enlarge the buffer, which was kept small until the greeting had been checked.
         let mut buffer = BytesMut::with_capacity(READ_BYTES);
         buffer.extend_from_slice(batches.read_buffer());
         *batches.read_buffer_mut() = buffer;
@@ -83,7 +84,8 @@ impl Intake {
         };
         tokio::select! {
             biased;
-            // This comes first, so that nothing of this stream arrives after what the newer one brings.
+            // Poll this branch first, so that nothing from this stream is delivered after data from the newer
+            // stream.
             () = replaced.cancelled() => Err(refused("another stream of the same store took its place")),
             () = self.shared.stopped.cancelled() => Err(refused(STOPPED)),
             () = parting(stop, &self.shared) => Err(refused("this host is stopping")),
@@ -91,7 +93,7 @@ impl Intake {
         }
     }
 
-    /// A frame was invalid, or the connection broke.
+    /// Converts the error from an invalid frame or a broken connection. Logs a warning for an invalid frame.
     fn damaged(&self, error: io::Error) -> Refusal {
         if error.kind() == io::ErrorKind::InvalidData {
             tracing::warn!(host = self.shared.name, from = %self.from, %error, "ended the stream of a peer");
@@ -126,7 +128,8 @@ impl Intake {
     }
 }
 
-/// Waits until the port should close, has the groups led here handed over, and gives that some time.
+/// Waits until the port should close, starts handing over the groups that this store leads, and allows some
+/// time for that.
 async fn parting(stop: &CancellationToken, shared: &Shared) {
     stop.cancelled().await;
     shared.inbox.tell(|notices| notices.hand_over = true);

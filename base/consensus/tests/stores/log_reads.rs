@@ -1,4 +1,4 @@
-//! Reads for backups through the thread, from real files.
+//! Tests log and snapshot reads for backups, through the consensus thread and on real files.
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -19,7 +19,7 @@ async fn entries_after_founding(handle: &Handle) -> usize {
     handle.read_log(GROUP, op).await.unwrap().parts[0].entries.len()
 }
 
-/// Asks until there is a snapshot.
+/// Polls until a snapshot is available, and returns its first part.
 async fn snapshot(handle: &Handle) -> pb::SnapshotPart {
     let cursor = pb::SnapshotCursor { index_min: 1, ..Default::default() };
     let op = pb::ReadLog { snapshot: Some(cursor), ..Default::default() };
@@ -55,7 +55,7 @@ async fn a_reader_keeps_its_entries_and_has_a_damaged_snapshot_replaced() {
 
     let path = directory.path().join("snapshots/00000.snap");
     let mut bytes = fs::read(&path).unwrap();
-    // This is within the first page.
+    // Corrupt a byte in the first page.
     bytes[28] ^= 1;
     fs::write(&path, bytes).unwrap();
     assert_eq!(snapshot(&handle).await, whole);

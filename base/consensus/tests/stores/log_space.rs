@@ -1,5 +1,5 @@
-//! How much space the log takes when many groups write a little each. None of them has a log that is worth
-//! cutting by itself.
+//! Tests the size of the log when many groups each write a little, so that no single group's log is long
+//! enough to be truncated.
 
 use std::fs;
 use std::path::Path;
@@ -13,16 +13,16 @@ use tokio::sync::mpsc;
 
 const GROUPS: u16 = 256;
 const COMMAND_BYTES: usize = 32 << 10;
-/// Each group writes less than the 4 MiB at which its log is cut.
+/// Number of commands per group. Each group writes less than the 4 MiB at which its log would be truncated.
 const ROUNDS: usize = 64;
-/// Groups that are written to at once.
+/// Number of groups that are written to concurrently.
 const WRITERS: usize = 16;
-/// The log may take 256 MiB, and what is written while that is given back. The writers wait when it takes
-/// more.
+/// The log's limit of 256 MiB, plus a margin for what is written while space is being reclaimed. The test's
+/// writers wait while the log is larger.
 const LOG_BYTES_MAX: u64 = 352 << 20;
 const TOO_LONG: Duration = Duration::from_secs(120);
 
-/// Counts the commands.
+/// A state machine that counts its commands.
 pub struct Count;
 
 impl Machine for Count {
@@ -40,7 +40,7 @@ impl Machine for Count {
     }
 }
 
-/// Bytes that cannot be compressed.
+/// Returns incompressible bytes.
 fn noise(bytes: usize) -> Bytes {
     let mut state = 1u64;
     let next = move || {
@@ -54,7 +54,7 @@ fn noise(bytes: usize) -> Bytes {
 
 fn log_bytes(directory: &Path) -> u64 {
     let files = fs::read_dir(directory.join("log")).unwrap();
-    // A file may be removed at this moment.
+    // A file may be removed concurrently.
     files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len())).sum()
 }
 

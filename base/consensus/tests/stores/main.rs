@@ -1,4 +1,4 @@
-//! Stores on real files: one alone, and three over real connections.
+//! Tests of stores on real files: a single store, and three stores with real network connections.
 
 mod log_reads;
 mod log_space;

@@ -1,5 +1,5 @@
-//! Three stores in one process, over real connections: writes are replicated, a store that was away catches
-//! up, leaders change, strangers are refused.
+//! Tests three stores in one process, over real connections: writes are replicated, a store that was offline
+//! catches up, leaders change, and unauthorized peers are rejected.
 
 mod cluster;
 mod copies;
@@ -40,7 +40,8 @@ async fn writes_are_replicated_and_followers_say_who_leads() {
     cluster.stop().await;
 }
 
-/// A brief read runs on the caller's thread. The consensus thread is woken to confirm it, and does not wait for its next tick.
+/// A brief read runs on the caller's thread. It wakes the consensus thread for confirmation, instead of
+/// waiting for the next tick.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn brief_reads_are_confirmed_at_once() {
     const READS: u32 = 50;
@@ -50,23 +51,25 @@ async fn brief_reads_are_confirmed_at_once() {
     let handle = cluster.store(0).handle();
     let mut late = 0;
     for _ in 0..READS {
-        // A read on the consensus thread shows what this machine needs for a confirmation just now.
+        // As a baseline, measure how long a confirmation currently takes on this machine, using a read on the
+        // consensus thread.
         let began = Instant::now();
         handle.read(vec![GROUP], |_, _| ()).await.unwrap();
         let usual = began.elapsed();
-        // The thread falls asleep.
+        // Let the consensus thread fall asleep.
         tokio::time::sleep(TICK / 20).await;
         let began = Instant::now();
         let read = handle.read_briefly(vec![GROUP], |views, _| cluster::row(views.get(GROUP)));
         assert_eq!(read.await, Ok(Bytes::from_static(b"a")));
         late += u32::from(began.elapsed() > usual + TICK / 4);
     }
-    // On a busy machine either read may be the slower one. Reads that wait for a tick are nearly always late.
+    // Allow some late reads, because on a busy machine either read may be slower. Reads that waited for a
+    // tick would nearly always be late.
     assert!(late < READS * 3 / 4, "{late} of {READS} reads were late");
     cluster.stop().await;
 }
 
-/// Every group that a read looks at is confirmed, whether or not the caller named it.
+/// Every group that a read accesses is confirmed, whether or not the caller listed it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reads_of_many_groups_run_again_until_all_they_saw_is_confirmed() {
     let mut cluster = Cluster::start(3).await;
@@ -111,25 +114,26 @@ async fn another_store_leads_and_gives_the_first_answer() {
     cluster.lead_from(GROUP, 0).await;
     assert_eq!(cluster.write(GROUP, 1, b"a").await, reply(b"a"));
     cluster.isolate(0).await;
-    // By then the old leader has no stream left.
+    // Wait for a new leader, by which time all of the old leader's streams have closed.
     cluster.leader(GROUP).await;
     let before = cluster.store(0).handle().clone();
     let lost = before.write(GROUP, SessionId(1), 2, |_, _| Ok(Bytes::from_static(b"lost"))).await;
-    // A write that is repeated at another store gets its first answer, and does not run again.
+    // A write that is retried at another store gets its original reply, and is not applied again.
     assert_eq!(cluster.write(GROUP, 1, b"a").await, reply(b"a"));
     assert_eq!(cluster.write(GROUP, 2, b"b").await, reply(b"ab"));
     assert!(matches!(lost, Err(ConsensusError::NotLeader { .. })), "{lost:?}");
     cluster.heal(0).await;
     cluster.same_everywhere(GROUP, b"ab").await;
     assert_eq!(cluster.write(GROUP, 2, b"b").await, reply(b"ab"));
-    // After an orderly stop of the leader, too, another store goes on.
+    // Another store also takes over after a graceful shutdown of the leader.
     let leader = cluster.leader_position(GROUP).await;
     cluster.stop_one(leader).await;
     assert_eq!(cluster.write(GROUP, 3, b"c").await, reply(b"abc"));
     cluster.stop().await;
 }
 
-/// An empty directory replaces a store that is gone: the map says so, and the rest follows.
+/// A new, empty store replaces a lost store. Changing the cluster map is enough to trigger the whole
+/// replacement.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_store_gets_a_snapshot_and_becomes_a_voter() {
     let mut cluster = Cluster::start(3).await;
@@ -162,13 +166,13 @@ async fn a_new_store_gets_a_snapshot_and_becomes_a_voter() {
     cluster.write(GROUP, 21, b"!").await;
     expected.push(b'!');
     cluster.same_everywhere(GROUP, &expected).await;
-    // The two other voters can do without the old leader.
+    // The other two voters can continue without the old leader.
     cluster.isolate(0).await;
     assert_eq!(cluster.write(GROUP, 21, b"!").await, Applied::Reply(expected.into()));
     cluster.stop().await;
 }
 
-/// The store goes on running here, so the others have no reason for an election.
+/// The store keeps running in this test, so only the handover can cause a leader change.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_store_that_prepares_to_stop_hands_over() {
     let mut cluster = Cluster::start(3).await;
@@ -179,7 +183,7 @@ async fn a_store_that_prepares_to_stop_hands_over() {
     cluster.stop().await;
 }
 
-/// Without the others nothing is committed, and no caller waits for ever.
+/// A store without a quorum commits nothing, and no caller waits forever.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_minority_decides_nothing() {
     let mut cluster = Cluster::start(3).await;
@@ -214,7 +218,7 @@ async fn groups_at_rest_go_to_sleep_and_wake_when_asked() {
     cluster.same_everywhere(GROUP, b"a").await;
     let leader = cluster.leader_position(OTHER).await;
     cluster.isolate(leader).await;
-    // The leader's group sleeps everywhere, and its loss is noticed all the same.
+    // The loss of the leader is detected even though its group is asleep on all stores.
     cluster.write(OTHER, 1, b"b").await;
     let unknown = cluster.store(0).handle().write(GroupId(300), SessionId(1), 1, |_, _| Ok(Bytes::new()));
     assert_eq!(unknown.await, Err(ConsensusError::NotLeader { leader: None }));

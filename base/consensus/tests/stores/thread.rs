@@ -1,4 +1,4 @@
-//! The consensus thread on real files: answers, restarts, damaged state, storage that fails.
+//! Tests the consensus thread on real files: replies, restarts, damaged state, and failing storage.
 
 mod busy;
 mod crowd;
@@ -17,7 +17,8 @@ use tokio::sync::{mpsc, oneshot};
 
 const STORE: StoreId = StoreId(7);
 
-/// Appends the command to its only row and replies with the whole row. The effect is the command.
+/// A state machine that appends each command to its only row, and replies with the whole row. It also emits
+/// the command as an effect.
 struct Append;
 
 impl Machine for Append {
@@ -96,7 +97,7 @@ async fn row_briefly(handle: &Handle, group: u16) -> Bytes {
     handle.read_briefly(vec![], move |views, _| row_of(views, group)).await.unwrap()
 }
 
-/// Holds the consensus thread while both requests are sent, so that it takes them in one turn.
+/// Blocks the consensus thread while both requests are sent, so that it handles them in the same turn.
 async fn in_one_turn<T>(
     handle: &Handle,
     first: impl Future<Output = T>,
@@ -116,7 +117,7 @@ async fn in_one_turn<T>(
     (first, second)
 }
 
-/// Leaves the files as after a restart of the machine.
+/// Stops the store, and leaves its files as they would be after a reboot.
 fn crash(runner: Runner, directory: &Path) {
     runner.stop();
     fs::remove_file(directory.join("written.boot")).unwrap();
@@ -147,7 +148,7 @@ async fn answers_once_and_survives_restarts() {
     runner.stop();
 }
 
-/// The coordinator writes in this way.
+/// Tests `write_each_time`, which the coordinator uses.
 #[tokio::test]
 async fn what_is_logged_each_time_is_not_refused_while_it_is_on_its_way() {
     let directory = tempfile::tempdir().unwrap();
@@ -163,7 +164,7 @@ async fn what_is_logged_each_time_is_not_refused_while_it_is_on_its_way() {
     runner.stop();
 }
 
-/// The disk may have filled up since the write was first sent.
+/// A retry could otherwise be rejected because the disk has filled up since the first attempt.
 #[tokio::test]
 async fn what_is_on_its_way_is_not_refused_when_it_is_sent_again() {
     let directory = tempfile::tempdir().unwrap();
@@ -177,7 +178,7 @@ async fn what_is_on_its_way_is_not_refused_when_it_is_sent_again() {
     runner.stop();
 }
 
-/// Each run writes less than what makes a group take a snapshot.
+/// Each run writes less than the amount that triggers a snapshot.
 #[tokio::test]
 async fn the_log_of_many_short_runs_is_cut_as_that_of_a_long_one() {
     let directory = tempfile::tempdir().unwrap();
@@ -282,8 +283,8 @@ async fn records_that_were_acknowledged_and_are_damaged_are_an_error() {
     runner.stop();
 }
 
-/// raft-engine caches the last block that a thread has read of any log. Here the blocks of two logs are at
-/// the same places.
+/// raft-engine caches the last block that a thread has read from any log. In this test, the blocks of two
+/// logs are at the same offsets.
 #[tokio::test]
 async fn logs_that_one_thread_opens_are_not_mixed_up() {
     let directories = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
@@ -291,7 +292,7 @@ async fn logs_that_one_thread_opens_are_not_mixed_up() {
         let (handle, runner) = start(directory.path()).await;
         write(&handle, 3, 1, command).await;
         crash(runner, directory.path());
-        // So the log is read again.
+        // Remove the state, so that the log must be read again.
         fs::remove_dir_all(directory.path().join("state")).unwrap();
     }
     let opened = directories
@@ -311,7 +312,7 @@ async fn effects_follow_the_role_they_are_for() {
     let group = GroupId(3);
     let mut of_group = Vec::new();
     for (sequence, command) in [&b"a"[..], b"b"].into_iter().enumerate() {
-        // Founding the group and leading it take a turn.
+        // Retry, because creating the group and electing its leader take a turn.
         while let Err(error) = handle
             .write(group, SessionId(1), sequence as u64 + 1, move |_, _| Ok(Bytes::from_static(command)))
             .await
@@ -333,7 +334,7 @@ async fn effects_follow_the_role_they_are_for() {
     assert_eq!(handle.leader_address(group), None);
 }
 
-/// How often the threads of a store's consensus have begun or ceased to run.
+/// Returns the total number of context switches of the threads named `name`.
 fn switches(name: &str) -> u64 {
     let tasks = fs::read_dir("/proc/self/task").unwrap().map(|task| task.unwrap().path());
     let ours =
@@ -345,16 +346,16 @@ fn switches(name: &str) -> u64 {
     switches.map(|line| line.rsplit_once('\t').unwrap().1.parse::<u64>().unwrap()).sum()
 }
 
-/// No thread of consensus runs while there are no requests, and none is woken for brief reads. (sled and raft-engine have
-/// timers of their own.)
+/// No consensus thread runs while there are no requests, and brief reads do not wake one. (sled and
+/// raft-engine have their own timers.)
 #[tokio::test]
 async fn a_store_alone_sleeps() {
     const READS: u64 = 1000;
     let directory = tempfile::tempdir().unwrap();
     let (handle, runner) = start_with(&Options { name: "rest", ..options(directory.path()) }).await;
     write(&handle, 3, 1, b"a").await;
-    // First, what was written is put into files. A thread that ticks would never get below the limit: each
-    // look takes fifteen ticks.
+    // Wait until the state has been written to files. A thread that keeps ticking would never get below the
+    // limit, because each sample spans fifteen ticks.
     let mut looks = Vec::new();
     while looks.last().is_none_or(|&switched| switched > 3) {
         assert!(looks.len() < 40, "no rest: {looks:?} switches");
@@ -371,7 +372,7 @@ async fn a_store_alone_sleeps() {
     runner.stop();
 }
 
-/// Whichever thread a read runs on, it sees what was answered before.
+/// A read sees all writes that were acknowledged before it, whichever thread it runs on.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn reads_see_all_writes_that_were_answered() {
     const WRITES: usize = 300;

@@ -1,6 +1,7 @@
-//! Follows a path down to its hardware, with what the kernel shows in `/sys` and `/proc`.
+//! Traces a path to its underlying hardware, using the kernel's information in `/sys` and `/proc`.
 //!
-//! The nodes in `/dev` are only a fallback, because containers and units with `PrivateDevices=yes` do not have them.
+//! The nodes in `/dev` are only a fallback, because containers and units with `PrivateDevices=yes` do not
+//! have them.
 //!
 //! | storage | counts as |
 //! |---|---|
@@ -22,7 +23,8 @@ use rustix::fs::{AtFlags, CWD, StatxFlags};
 
 use super::Storage;
 
-/// The most layers that are followed, as from a loop device through LUKS and LVM to a partition.
+/// Maximum number of device layers to follow, for example from a loop device through LUKS and LVM to a
+/// partition.
 const LAYERS_MAX: u32 = 16;
 /// The kernel's limit for the value of an extended attribute.
 const XATTR_BYTES_MAX: usize = 64 << 10;
@@ -37,7 +39,8 @@ pub(super) struct Kernel<'a> {
 #[derive(Debug)]
 struct Mount {
     id: u64,
-    /// The number of the file system as `MAJOR:MINOR`. All subvolumes of a btrfs have the same one here, unlike in `stat`.
+    /// The device number of the file system, as `MAJOR:MINOR`. In mountinfo, unlike in `stat`, all subvolumes
+    /// of a btrfs have the same number.
     file_system: String,
     point: PathBuf,
     kind: String,
@@ -50,7 +53,7 @@ impl Kernel<'_> {
         Kernel { root, mounts: mounts.split(|&byte| byte == b'\n').filter_map(parse_mount).collect() }
     }
 
-    /// Returns `None` if the path does not exist.
+    /// Returns the storage behind `path`, or `None` if the path does not exist.
     pub fn storage_of(&self, path: &Path) -> Option<Storage> {
         self.follow_path(path, LAYERS_MAX)
     }
@@ -69,17 +72,19 @@ impl Kernel<'_> {
         Some(found.unwrap_or_else(|| storage(name.clone(), &name, &name)))
     }
 
-    /// The mount that contains this canonical path.
+    /// Returns the mount that contains the canonical path `path`.
     fn mount_of(&self, path: &Path) -> Option<&Mount> {
         let stat = rustix::fs::statx(CWD, path, AtFlags::empty(), StatxFlags::MNT_ID).ok();
         let id =
             stat.filter(|stat| stat.stx_mask & StatxFlags::MNT_ID.bits() != 0).map(|stat| stat.stx_mnt_id);
         let above = self.mounts.iter().filter(|mount| path.starts_with(&mount.point));
-        // Kernels before 5.8 report no id. Of several mounts on one directory, the last one hides the others.
+        // Kernels before 5.8 report no mount id. If a directory has several mounts, the last mount hides the
+        // earlier ones.
         above.max_by_key(|mount| (Some(mount.id) == id, mount.point.components().count()))
     }
 
-    /// The storage of a file system whose device number is not that of a block device. Returns `None` if its source names nothing.
+    /// Returns the storage of a file system whose device number does not belong to a block device. Returns
+    /// `None` if the mount's source names neither a device nor a pool.
     fn follow_mount(&self, mount: &Mount, layers: u32) -> Option<Storage> {
         let file_system = &mount.file_system;
         if mount.kind == "zfs" {
@@ -94,7 +99,7 @@ impl Kernel<'_> {
         Some(storage(drive.unwrap_or_else(|| mount.source.display().to_string()), file_system, file_system))
     }
 
-    /// The storage of all visible branches of the mergerfs that contains `path`.
+    /// Returns the combined storage of all visible branches of the mergerfs that contains `path`.
     fn follow_union(&self, path: &Path, layers: u32) -> Option<Storage> {
         let mut value = vec![0; XATTR_BYTES_MAX];
         let length = path.ancestors().find_map(|top| {
@@ -109,7 +114,7 @@ impl Kernel<'_> {
         })
     }
 
-    /// The `MAJOR:MINOR` of a block device, by its path below `/dev`.
+    /// Returns the `MAJOR:MINOR` of a block device, given its path relative to `/dev`.
     fn device_of_node(&self, node: &Path) -> Option<String> {
         let devices = self.root.join("sys/class/block");
         let folder = match node.strip_prefix("mapper") {
@@ -124,7 +129,7 @@ impl Kernel<'_> {
         })
     }
 
-    /// All devices of the btrfs on `device`, or only `device` if it has no btrfs.
+    /// Returns all devices of the btrfs on `device`, or only `device` if it has no btrfs.
     fn btrfs_members(&self, device: String) -> impl Iterator<Item = String> {
         let mut file_systems =
             entries(&self.root.join("sys/fs/btrfs")).map(|fs| numbers_in(&fs.join("devices")));
@@ -132,7 +137,7 @@ impl Kernel<'_> {
         members.unwrap_or_else(|| vec![device]).into_iter()
     }
 
-    /// Follows the block device `MAJOR:MINOR` down to the hardware, and returns a name for that.
+    /// Follows the block device `MAJOR:MINOR` down to the hardware, and returns a name for that hardware.
     fn drive_of(&self, device: &str, layers: u32) -> String {
         let below = layers.checked_sub(1).and_then(|layers| self.drive_below(device, layers));
         below.unwrap_or_else(|| device.to_owned())
@@ -157,8 +162,8 @@ impl Kernel<'_> {
         joined(numbers_in(&folder.join("slaves")).iter().map(|part| self.drive_of(part, layers)))
     }
 
-    /// The pool of a ZFS volume. Only udev knows it, unless the machine has a single pool. Volumes of unknown pools count as one
-    /// device, since they may well be lost together.
+    /// Returns the pool of a ZFS volume. Unless the machine has a single pool, only udev has this
+    /// information. Volumes of unknown pools count as one device, since they may well fail together.
     fn pool_of_volume(&self, device: &str) -> String {
         let udev =
             std::fs::read_to_string(self.root.join(format!("run/udev/data/b{device}"))).unwrap_or_default();
@@ -183,7 +188,8 @@ fn storage(drive: String, file_system: &str, pool: &str) -> Storage {
     }
 }
 
-/// The name of a device that is made of these drives. Two such devices on the same drives get the same name.
+/// Returns the name of a device that is made of `drives`. Two devices on the same set of drives get the same
+/// name.
 fn joined(drives: impl Iterator<Item = String>) -> Option<String> {
     let drives = drives.collect::<Vec<_>>();
     let parts = drives.iter().flat_map(|drive| drive.split('+')).collect::<BTreeSet<_>>();
@@ -202,7 +208,7 @@ fn entries(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     folder.read_dir().into_iter().flatten().flatten().map(|entry| entry.path())
 }
 
-/// The `MAJOR:MINOR` of each block device that a directory of sysfs links to.
+/// Returns the `MAJOR:MINOR` of each block device that a sysfs directory links to.
 fn numbers_in(folder: &Path) -> Vec<String> {
     entries(folder).filter_map(|device| line_of(&device.join("dev"))).collect()
 }
@@ -223,7 +229,7 @@ fn parse_mount(line: &[u8]) -> Option<Mount> {
     Some(Mount { id, file_system, point, kind, source: unescaped(fields.next()?) })
 }
 
-/// The kernel writes blanks and backslashes as `\040`, in octal.
+/// Decodes a mountinfo field, in which the kernel escapes blanks and backslashes in octal, as in `\040`.
 fn unescaped(field: &[u8]) -> PathBuf {
     let mut parts = field.split(|&byte| byte == b'\\');
     let mut bytes = parts.next().unwrap_or_default().to_vec();
@@ -242,11 +248,11 @@ mod tests {
 
     use super::*;
 
-    /// A tree that stands for `/sys`, `/proc` and `/run`. It has no `/dev`.
+    /// A temporary directory tree that mocks `/sys`, `/proc` and `/run`. It has no `/dev`.
     struct Machine(tempfile::TempDir);
 
     impl Machine {
-        /// A machine with two partitioned drives.
+        /// Creates a machine with two partitioned drives.
         fn new() -> Machine {
             let machine = Machine(tempfile::tempdir().unwrap());
             for (number, name) in [("908:0", "sda"), ("908:16", "sdb")] {

@@ -1,6 +1,8 @@
-//! What each metric means. `docs/reference/metrics.md` is made from this table, and `/metrics` repeats the meanings.
+//! Descriptions of all metrics. `docs/reference/metrics.md` is generated from this table, and `/metrics` uses
+//! the descriptions as help text.
 //!
-//! A test compares it with the names in the sources of all services, so a new metric needs a line here.
+//! A test compares the table with the metric names in the sources of all services, so a new metric needs a
+//! line here.
 
 /// The metrics that one kind of service exports.
 #[derive(Debug)]
@@ -13,13 +15,13 @@ pub struct Section {
 pub struct Metric {
     pub name: &'static str,
     pub kind: Kind,
-    /// What the value counts or measures.
+    /// The unit of the value.
     pub unit: &'static str,
     pub labels: &'static [&'static str],
     pub meaning: &'static str,
 }
 
-/// As the text format of Prometheus has them.
+/// The type of a metric, as in the Prometheus text format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     Counter,
@@ -29,7 +31,7 @@ pub enum Kind {
 
 macro_rules! sections {
     ($($title:literal { $($kind:ident $name:literal [$($label:literal),*] $unit:literal: $meaning:literal;)* })*) => {
-        /// Every metric of every service, in the order of the page.
+        /// Every metric of every service, in the order of the reference page.
         pub const SECTIONS: &[Section] = &[$(Section {
             title: $title,
             metrics: &[$(Metric {

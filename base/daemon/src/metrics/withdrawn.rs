@@ -1,6 +1,8 @@
-//! Gauges can be withdrawn. A process that no longer knows a figure must not go on showing the last one.
+//! Withdrawal of gauges, so that a process does not keep reporting the last value of a figure that it no
+//! longer knows.
 //!
-//! The exporter cannot remove a gauge. So one that is not known has the value NaN, and is left out of the page until it is set again.
+//! The exporter cannot remove a gauge. A gauge with an unknown value is therefore set to NaN, and is omitted
+//! from the page until it is set again.
 
 use std::collections::BTreeMap;
 
@@ -11,18 +13,18 @@ use parking_lot::Mutex;
 /// All gauges of the process.
 static GAUGES: Mutex<BTreeMap<Key, Gauge>> = Mutex::new(BTreeMap::new());
 
-/// Takes the gauges with these names off the page, whatever their labels.
+/// Hides every gauge whose name satisfies `is_withdrawn` from the page, regardless of its labels.
 pub fn withdraw(is_withdrawn: impl Fn(&str) -> bool) {
     let gauges = GAUGES.lock();
     gauges.iter().filter(|(key, _)| is_withdrawn(key.name())).for_each(|(_, gauge)| gauge.set(f64::NAN));
 }
 
-/// The page without the gauges that are not known.
+/// Returns `page` without the gauges whose value is unknown.
 pub(super) fn without_unknown(page: &str) -> String {
     page.split_inclusive('\n').filter(|line| !line.ends_with(" NaN\n")).collect()
 }
 
-/// The exporter's recorder, which here also lists its gauges in [`GAUGES`].
+/// Wraps the exporter's recorder, and also records every gauge in [`GAUGES`].
 pub(super) struct Listing(pub PrometheusRecorder);
 
 impl Recorder for Listing {

@@ -1,4 +1,4 @@
-//! Why a call to shuckle fails, and why a daemon cannot join the cluster.
+//! Errors from calling shuckle and from joining the cluster.
 
 use eggs_proto::{ClusterId, RegistryError, ServiceError, pb};
 
@@ -7,19 +7,19 @@ use crate::channel::AddressError;
 /// A call to shuckle failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum RegistryCallError {
-    /// It cannot be reached, or the connection broke.
+    /// Shuckle cannot be reached, or the connection broke.
     #[error("shuckle at {address} cannot be reached: {reason}")]
     Unreachable { address: String, reason: String },
-    /// It answered, and refused.
+    /// Shuckle rejected the request.
     #[error("shuckle at {address} refused: {}", error.message)]
     Refused { address: String, error: pb::Error },
-    /// The answer is to another question.
+    /// The reply does not match the request.
     #[error("shuckle at {address} does not speak this protocol: {reason}")]
     Nonsense { address: String, reason: String },
 }
 
 impl RegistryCallError {
-    /// What the replica has refused with, if that is known here.
+    /// Returns the error with which the replica rejected the request, if this build knows the error code.
     pub(super) fn refusal(&self) -> Option<RegistryError> {
         match self {
             RegistryCallError::Refused { error, .. } => RegistryError::from_code(error.code),
@@ -27,7 +27,7 @@ impl RegistryCallError {
         }
     }
 
-    /// Whether another store or disk has its place.
+    /// Returns whether the registration was rejected because it conflicts with another store or disk.
     pub(super) fn is_conflict(&self) -> bool {
         self.refusal() == Some(RegistryError::Conflict)
     }
@@ -40,7 +40,7 @@ impl RegistryCallError {
         }
     }
 
-    /// Whether asking again is useless, because the daemon has wrong settings.
+    /// Returns whether retrying is useless, because the daemon is misconfigured.
     pub fn is_fatal(&self) -> bool {
         match self {
             RegistryCallError::Unreachable { .. } => false,
@@ -66,7 +66,7 @@ pub enum JoinError {
     Address(#[from] AddressError),
     #[error(transparent)]
     Call(#[from] RegistryCallError),
-    /// Its data belongs to another cluster.
+    /// The daemon's data belongs to another cluster.
     #[error(
         "shuckle at {address} serves cluster {theirs}, but the data here belongs to cluster {ours}: \
              give the right --shuckle, or other data"

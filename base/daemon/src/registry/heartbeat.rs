@@ -1,4 +1,4 @@
-//! Heartbeats: a daemon registers with shuckle, and reports again and again.
+//! Heartbeats, with which a daemon registers with shuckle and then reports periodically.
 
 use std::time::Duration;
 
@@ -14,16 +14,18 @@ use super::error::nonsense;
 use super::retry::{Complaints, EAGER, RETRY, eager, jittered};
 use super::{Registry, RegistryCallError};
 
-/// A store or disk that was restarted elsewhere is refused for as long as shuckle believes the old one to run.
+/// How long a registration conflict is tolerated at startup. Shuckle rejects a store or disk that was
+/// restarted elsewhere for as long as it believes that the old instance is running.
 const CONFLICT_MAX: Duration = STALE_AFTER.saturating_add(Duration::from_secs(2));
 
 impl Registry {
-    /// Registers with the contents of `report`: at once, then again soon until shuckle has accepted it (then
-    /// `registered` is called once), and then every [`HEARTBEAT_INTERVAL`] until `stop`.
+    /// Registers with the contents of `report`. The first report is sent immediately and is retried quickly
+    /// until shuckle accepts it, at which point `registered` is called once. After that, a report is sent
+    /// every [`HEARTBEAT_INTERVAL`] until `stop` is cancelled.
     ///
     /// # Errors
-    /// Only those that retries do not solve ([`RegistryCallError::is_fatal`]). That another store has the place of this
-    /// one is an error only if that one does not go away.
+    /// Fails only on errors that retries cannot solve ([`RegistryCallError::is_fatal`]). A conflict with
+    /// another store is an error only if the other store does not go away.
     pub async fn heartbeat<F: Future<Output = Op>>(
         &self,
         report: impl FnMut() -> F,
@@ -33,11 +35,11 @@ impl Registry {
         self.heartbeat_with_news(report, registered, &Notify::new(), stop).await
     }
 
-    /// Like [`heartbeat`](Registry::heartbeat), but also reports soon after each of the `news` that other hosts wait
-    /// for.
+    /// Like [`heartbeat`](Registry::heartbeat), but also reports soon after each notification on `news`,
+    /// which signals a change that other hosts are waiting for.
     ///
     /// # Errors
-    /// As [`heartbeat`](Registry::heartbeat).
+    /// Fails in the same cases as [`heartbeat`](Registry::heartbeat).
     pub async fn heartbeat_with_news<F: Future<Output = Op>>(
         &self,
         report: impl FnMut() -> F,
@@ -48,11 +50,11 @@ impl Registry {
         self.beat(report, registered, |_| false, news, stop).await
     }
 
-    /// Like [`heartbeat`](Registry::heartbeat), but calls `answered` with each answer and each refusal of shuckle. Its
-    /// result says whether the next report has changed and should be sent at once.
+    /// Like [`heartbeat`](Registry::heartbeat), but calls `answered` with each reply and each rejection from
+    /// shuckle. The callback returns true if the next report has changed and should be sent immediately.
     ///
     /// # Errors
-    /// As [`heartbeat`](Registry::heartbeat).
+    /// Fails in the same cases as [`heartbeat`](Registry::heartbeat).
     pub async fn heartbeat_with_answers<F: Future<Output = Op>>(
         &self,
         report: impl FnMut() -> F,
@@ -63,10 +65,10 @@ impl Registry {
         self.beat(report, registered, answered, &Notify::new(), stop).await
     }
 
-    /// With both answers and news.
+    /// Runs the heartbeat loop with both the `answered` callback and the `news` trigger.
     ///
     /// # Errors
-    /// As [`heartbeat`](Registry::heartbeat).
+    /// Fails in the same cases as [`heartbeat`](Registry::heartbeat).
     pub async fn beat<F: Future<Output = Op>>(
         &self,
         mut report: impl FnMut() -> F,
@@ -80,9 +82,10 @@ impl Registry {
         let started = Instant::now();
         loop {
             let began = Instant::now();
-            // A report describes the present, so after a failure a new one is made.
+            // A report describes the current state, so build a new report after a failure.
             let op = report().await;
-            // A round can take up to ten seconds, because it waits for a slow replica while it asks the others.
+            // A round can take up to ten seconds, because it waits for a slow replica while it asks the
+            // others.
             let answer = tokio::select! {
                 answer = self.round(&op) => answer,
                 () = stop.cancelled() => return Ok(()),
@@ -100,7 +103,8 @@ impl Registry {
             if again && result.is_err() {
                 continue;
             }
-            // A store that is refused as a copy of another one asks again, but less often.
+            // A store that is rejected as a copy of another store retries, but less often than after other
+            // errors.
             let unhurried = result.as_ref().map_or_else(RegistryCallError::is_conflict, |_| true);
             match result {
                 Ok(_) => {
@@ -109,8 +113,8 @@ impl Registry {
                         registered();
                     }
                 }
-                // Once a daemon is part of the cluster, refusals of shuckle do not end it, as while shuckle is replaced
-                // or upgraded.
+                // Errors are fatal only before the first registration. Later rejections, for example while
+                // shuckle is being replaced or upgraded, do not stop the daemon.
                 Err(error)
                     if registered.is_some()
                         && error.is_fatal()
@@ -124,16 +128,19 @@ impl Registry {
             }
             let pause = match registered {
                 Some(_) => jittered(RETRY),
-                // On a busy host the report and its answer take time, and the registry counts that as silence.
+                // Subtract the time spent on this report, which can be long on a busy host and which the
+                // registry counts as time without a heartbeat.
                 None if unhurried => HEARTBEAT_INTERVAL.saturating_sub(began.elapsed()).max(EAGER),
-                // There is no leader, and the next one will not know yet which daemons run.
+                // Retry soon. There is no leader, and the next leader will not yet know which daemons are
+                // running.
                 None => jittered(EAGER),
             };
             tokio::select! {
                 () = tokio::time::sleep(pause) => {}
                 () = async {
                     news.notified().await;
-                    // News come in bursts, as when the leaders of many groups change at once.
+                    // Notifications come in bursts, for example when many groups change leaders together, so
+                    // gather them briefly.
                     let gather_for = eager(started.elapsed()).max(self.rest());
                     tokio::time::sleep(gather_for.min(pause)).await;
                 } => {}

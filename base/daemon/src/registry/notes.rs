@@ -1,6 +1,8 @@
-//! Tells the registry what a shard or the coordinator has done for an admin, for the audit log (ADR 0078).
+//! Reports changes that a shard or the coordinator made for an admin to the registry, for the audit log (ADR
+//! 0078).
 //!
-//! Only requests of admins come here. So no writer and no janitor waits for the registry because of the audit log.
+//! Only admin requests take this path, so writers and janitors never wait for the registry because of the
+//! audit log.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -15,27 +17,31 @@ use tokio::time::timeout;
 
 use super::Registry;
 
-/// The requests of a process that are under way, or whose notes the registry does not have yet. Further ones are refused.
+/// Limits the number of admin requests in this process that are in progress or whose notes the registry has
+/// not stored yet. Further requests are rejected.
 static UNRECORDED: Semaphore = Semaphore::const_new(1024);
-/// How long an answer waits for its notes. That keeps their order, and the directories of a purged tree still have paths.
+/// How long a reply is delayed while its notes are sent. Waiting keeps the notes in order, and lets them
+/// arrive while the directories of a purged tree still have paths.
 const WAIT_MAX: Duration = Duration::from_secs(2);
-/// How long the notes of a request are tried. After that, only the log of this service has the change.
+/// How long to keep trying to send a request's notes. After that, the change is recorded only in this
+/// service's own log.
 const TRY_MAX: Duration = Duration::from_secs(3600);
 const NOTE: RequestLimits = RequestLimits { retry_for: TRY_MAX, timeout: TRY_MAX };
 
-/// Whether services record what this caller does as an admin. They cannot tell a person with the cluster secret from the janitor, nor the users
-/// of an open cluster from each other. These report their changes themselves.
+/// Returns whether services record this caller's admin actions. Services cannot distinguish a person with the
+/// cluster secret from the janitor, or the users of an open cluster from each other, so those callers report
+/// their changes themselves.
 pub fn is_recorded(caller: &Caller) -> bool {
     let is_admin = caller.may(Needs::ADMIN, false) || caller.has_grant(Role::Admin);
     is_admin && *caller != Caller::Anybody && !caller.is_daemon()
 }
 
 impl Registry {
-    /// Runs a request that gives its answer and the notes of what it has changed, and sends those. It runs in a task of its own, so a caller
-    /// cannot escape the log by hanging up.
+    /// Runs `request`, which yields a reply and notes about its changes, and sends the notes to the registry.
+    /// The request runs in its own task, so a caller cannot evade the audit log by disconnecting.
     ///
     /// # Errors
-    /// Why the caller should ask again later.
+    /// Returns the reason why the caller should retry later.
     pub async fn recorded<T: Send + 'static>(
         &self,
         caller: &Caller,
@@ -66,7 +72,7 @@ impl Registry {
         replied.await.map_err(|_| "the daemon is stopping")
     }
 
-    /// Returns whether the registry has stored them all.
+    /// Sends `notes` to the registry, and returns whether all of them were stored.
     fn send_notes(&self, notes: Vec<pb::NoteChange>) -> BoxFuture<'_, bool> {
         Box::pin(async move {
             let mut are_stored = true;

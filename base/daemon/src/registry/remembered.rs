@@ -1,7 +1,9 @@
-//! The addresses of the cluster's registries, kept from one start to the next in the file that `EGGS_REGISTRIES_FILE` names.
+//! Persists the addresses of the cluster's registries across restarts, in the file that
+//! `EGGS_REGISTRIES_FILE` names.
 //!
-//! The settings of a host list only the hosts that were there when it joined. Without this file, the services of the first host could not
-//! start while its own registry is down. Only the systemd units name a file: a copy of a data directory must not find the original's hosts.
+//! A host's settings list only the hosts that existed when it joined. Without this file, the services on the
+//! first host could not start while that host's own registry is down. Only the systemd units set the
+//! variable, because a copy of a data directory must not find the original's hosts.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -13,19 +15,21 @@ use parking_lot::Mutex;
 use crate::args::advertised_address;
 
 const VARIABLE: &str = "EGGS_REGISTRIES_FILE";
-/// The five replicas that the registry has at most, and some hosts to which they may move.
+/// Maximum number of stored addresses: the registry's at most five replicas, plus some hosts to which they
+/// may move.
 const ADDRESSES_MAX: usize = 8;
-/// How often a program that watches no map asks for one.
+/// How often a program that does not watch the cluster map fetches it.
 const ASK_INTERVAL: Duration = Duration::from_secs(60);
 
-/// What this process has last tried to write.
+/// The addresses that this process last tried to write.
 static WRITTEN: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
 fn file() -> Option<PathBuf> {
     std::env::var_os(VARIABLE).filter(|path| !path.is_empty()).map(PathBuf::from)
 }
 
-/// The addresses from the settings, and after them the other registries that services of this host have seen.
+/// Returns the configured addresses, followed by the other registry addresses that services on this host have
+/// seen.
 pub fn with_remembered(given: &[String]) -> Vec<String> {
     file().map_or_else(|| given.to_vec(), |path| with_file(given, &path))
 }
@@ -36,7 +40,8 @@ fn with_file(given: &[String], path: &Path) -> Vec<String> {
     given.iter().cloned().chain(remembered.filter(|address| !given.contains(address))).collect()
 }
 
-/// Keeps the file current while `work` runs. This is for gateways and caches, whose units cannot write the file of their login.
+/// Keeps the registries file up to date while `work` runs. Used by gateways and caches, whose systemd units
+/// cannot write their login file.
 pub async fn remembering<T, E, F>(map: impl Fn() -> F, work: impl Future<Output = T>) -> T
 where
     F: Future<Output = Result<pb::ClusterMapReply, E>>,
@@ -69,7 +74,8 @@ pub(super) fn remember(map: &pb::ClusterMapReply) {
     *written = addresses;
 }
 
-/// Voters come first. Hosts that were drained and have stopped are left out.
+/// Returns the registry addresses in `map`, voters first. Hosts that were drained and have stopped are
+/// omitted.
 fn registries(map: &pb::ClusterMapReply) -> Vec<String> {
     let place = map.groups.iter().find(|place| place.group == u32::from(GroupId::SHUCKLE.0));
     let is_voter = |store: &pb::StoreInfo| place.is_some_and(|place| place.voters.contains(&store.id));
@@ -85,8 +91,9 @@ fn registries(map: &pb::ClusterMapReply) -> Vec<String> {
     stores.iter().take(ADDRESSES_MAX).map(|store| store.address.clone()).collect()
 }
 
-/// All services of the host write the file, each through a temporary one of its own. It is not synced, because this thread must not
-/// wait: a power cut in the next seconds leaves the addresses of the settings.
+/// Replaces the registries file. All services on the host write it, each through its own temporary file. The
+/// file is not synced, because this thread must not block. After a power cut in the next few seconds, the
+/// configured addresses are still available.
 fn write(path: &Path, addresses: &[String]) -> io::Result<()> {
     let text = addresses.join("\n") + "\n";
     if std::fs::read_to_string(path).is_ok_and(|old| old == text) {

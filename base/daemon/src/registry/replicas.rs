@@ -1,4 +1,4 @@
-//! The replicas of shuckle: which ones are known, and how they are asked until the leader answers.
+//! Tracks the known replicas of shuckle, and tries them until the leader replies.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,26 +23,29 @@ use super::{JoinError, RegistryCallError, remembered};
 use crate::channel::{self, AddressError};
 use crate::secret::Secret;
 
-/// How long one replica may be silent before the others are asked as well.
+/// How long to wait for one replica before the request is also sent to the other replicas.
 const HEDGE_AFTER: Duration = Duration::from_secs(1);
 /// The hedge delay of requests for which the registry reads from shards.
 const LONG_HEDGE_AFTER: Duration = Duration::from_secs(2);
-/// Callers of [`greet`] wait for all of their peers, so a frozen peer must not hold them up for long.
+/// Timeout of [`greet`]. It is short because callers wait for all of their peers, so a frozen peer must not
+/// hold them up for long.
 const GREET_TIMEOUT: Duration = Duration::from_secs(1);
-/// Connections that are kept: a cluster has at most five replicas of shuckle, and one or two more while they are replaced.
+/// Maximum number of cached connections. A cluster has at most five shuckle replicas, plus one or two while
+/// replicas are being replaced.
 const CLIENTS_MAX: usize = 32;
 
 /// The known replicas of shuckle.
 #[derive(Debug)]
 pub(super) struct Replicas {
-    /// From the settings and earlier starts: never empty, never changed.
+    /// The addresses from the settings and from earlier runs. Never empty and never changed.
     given: Vec<String>,
     pub(super) secret: Option<Secret>,
-    /// The cluster that the data here belongs to, if there is any.
+    /// The cluster that this daemon's data belongs to, if any.
     expected: Option<ClusterId>,
     asker: Asker,
     patience: Patience,
-    /// Long requests are timed separately, because their duration does not show how busy the registry is.
+    /// The timing state for long requests. It is separate because their duration does not show how busy the
+    /// registry is.
     long_patience: Patience,
     clients: Mutex<BTreeMap<String, RegistryServiceClient<Channel>>>,
 }
@@ -111,8 +114,9 @@ impl Replicas {
         Ok(client)
     }
 
-    /// Asks the replicas until one answers. Returns its address, too. A replica that refuses everything, because it belongs to another
-    /// cluster or has another secret, ends this only if no other one answers.
+    /// Tries the replicas until one replies, and returns its address and the reply. A replica that rejects
+    /// everything, because it belongs to another cluster or has another secret, fails the request only if no
+    /// other replica replies.
     pub(super) async fn ask(
         &self,
         header: &pb::RequestHeader,
@@ -136,7 +140,8 @@ impl Replicas {
         }
     }
 
-    /// Explains the answer that a secret is required: shuckle does not say whether it received a wrong one or none.
+    /// Builds the message for an `Unauthorized` error, because shuckle does not report whether the secret was
+    /// wrong or missing.
     fn about_secret(&self) -> String {
         match &self.secret {
             None => "a cluster secret is required: --secret-file".to_owned(),
@@ -156,7 +161,7 @@ impl Replicas {
             Err(error) => return Outcome::Gone(error.to_string()),
         };
         let needs_secret = op.needs().secret;
-        // An attempt that outlasts the request is dropped, so the replica counts as silent until its reply says otherwise.
+        // An attempt that outlasts the request is dropped, so record a timeout now. A reply overrides it.
         failures.note(timed_out(&address, SLOW_HOST_MAX));
         let reply = call(&address, client, header, op).await;
         let header = reply.as_ref().ok().and_then(|reply| reply.header);
@@ -169,7 +174,8 @@ impl Replicas {
                 if let Some(secret) = &self.secret {
                     secret.gate().learn_level(level_in(&answer));
                 }
-                // A registry of another cluster, at an address that was mistyped, must not close this one.
+                // A registry of another cluster, reached through a mistyped address, must not make this
+                // process treat its own cluster as closed.
                 let is_ours = self.expected.is_some() || needs_secret;
                 if let (Some(secret), Some(access), true) = (&self.secret, access_in(&answer), is_ours) {
                     secret.gate().learn(access);
@@ -187,14 +193,15 @@ impl Replicas {
         refusal.map(|()| Err(error)).by(header)
     }
 
-    /// Whether this is the greeting of another cluster's registry.
+    /// Returns whether `answer` is a greeting from another cluster's registry.
     fn is_foreign(&self, answer: &Answer) -> bool {
         let Answer::Hello(hello) = answer else { return false };
         let theirs = ClusterId::from_bytes(&hello.cluster_id);
         theirs.is_some() && self.expected.is_some() && theirs != self.expected
     }
 
-    /// Repeats a request until there is an answer, an error that waiting does not solve, or `stop`.
+    /// Retries a request until it succeeds, fails with an error that waiting cannot solve, or `stop` is
+    /// cancelled.
     pub(super) async fn wait_for<T, F: Future<Output = Result<T, RegistryCallError>>>(
         &self,
         request: impl Fn() -> F,
@@ -229,7 +236,7 @@ fn timed_out(address: &str, timeout: Duration) -> RegistryCallError {
     RegistryCallError::Unreachable { address: address.to_owned(), reason }
 }
 
-/// Why the replicas did not answer one request: the last error of each.
+/// The last error from each replica during one request.
 #[derive(Debug, Default)]
 struct Failures(Mutex<Vec<RegistryCallError>>);
 
@@ -244,32 +251,35 @@ impl Failures {
         self.0.lock().retain(|error| error.address() != address);
     }
 
-    /// The error that says most.
+    /// Returns the most informative error.
     fn worst(&self) -> Option<RegistryCallError> {
         let failures = self.0.lock();
-        // A replica checks the secret before it says that it does not lead, or has no cluster yet. One may have been moved to another
-        // cluster, and one may be of this process, and have its wrong secret, too. So most of them count.
+        // A replica checks the secret before it replies that it is not the leader or has no cluster yet, so
+        // those replies mean that it accepted the secret. A single replica can mislead: it may have been
+        // moved to another cluster, or it may run in this process and share its wrong secret. The majority
+        // therefore decides.
         let count = |refusal| failures.iter().filter(|error| error.refusal() == Some(refusal)).count();
         let accepted = count(RegistryError::NotLeader) + count(RegistryError::Busy);
         let is_accepted = accepted >= count(RegistryError::Unauthorized);
         let rank = |error: &&RegistryCallError| match error.refusal() {
-            // The replicas that are unreachable would refuse the secret, too.
+            // The unreachable replicas would reject the secret too.
             Some(RegistryError::Unauthorized) if !is_accepted => 0,
-            // This is about one replica. It must not end a daemon that waits for the others.
+            // A fatal error from a single replica ranks last, so that it does not stop a daemon that is
+            // waiting for the other replicas.
             _ if error.is_fatal() => 4,
             Some(RegistryError::NotLeader) => 3,
             Some(_) => 2,
-            // It cannot be reached, and may be the leader.
+            // The replica is unreachable, and may be the leader.
             None => 1,
         };
         failures.iter().min_by_key(rank).cloned()
     }
 }
 
-/// Greets one shuckle, whether or not it leads.
+/// Sends a greeting to one shuckle replica, whether or not it is the leader.
 ///
 /// # Errors
-/// If it does not answer within a second, or refuses.
+/// Fails if the replica does not reply within a second, or rejects the greeting.
 pub fn greet(address: &str, channel: Channel) -> BoxFuture<'_, Result<pb::HelloReply, RegistryCallError>> {
     Box::pin(async move {
         let header = pb::RequestHeader { version: PROTOCOL_VERSION, ..pb::RequestHeader::default() };
@@ -294,7 +304,7 @@ async fn call(
     let request = pb::RegistryRequest { header: Some(header), op: Some(op) };
     let reply = client.call(request).await.map_err(|status| match status.code() {
         tonic::Code::Unimplemented => nonsense(address, "it is not a shuckle"),
-        // The first is how a closed cluster refuses a process that shows no pass.
+        // A closed cluster replies `Unauthenticated` to a process that presents no pass.
         code if code == tonic::Code::Unauthenticated || has_other_secret(&status) => {
             let error = pb::Error { message: reason(&status), ..RegistryError::Unauthorized.bare() };
             RegistryCallError::Refused { address: address.to_owned(), error }
@@ -312,7 +322,7 @@ fn answer_in(address: &str, reply: pb::RegistryReply) -> Result<Answer, Registry
     }
 }
 
-/// The level that the cluster has switched to, or 0 if the answer does not say it.
+/// Returns the feature level that the cluster has switched to, or 0 if `answer` does not include it.
 fn level_in(answer: &Answer) -> u32 {
     match answer {
         Answer::Hello(hello) => hello.level,
@@ -321,7 +331,8 @@ fn level_in(answer: &Answer) -> u32 {
     }
 }
 
-/// What an answer says of who is let in. Registries of earlier versions say nothing: their cluster is open.
+/// Returns the access state in `answer`, if any. Registries of earlier versions send none, because their
+/// cluster is open.
 fn access_in(answer: &Answer) -> Option<&pb::Access> {
     match answer {
         Answer::Hello(hello) => hello.access.as_ref(),
@@ -352,14 +363,16 @@ mod tests {
         };
         assert_eq!(worst(&[Some(NotLeader), Some(Busy), None]), (None, false));
         assert_eq!(worst(&[Some(NotLeader), Some(Busy), Some(NotLeader)]), (Some(Busy), false));
-        // A registry of another cluster ends nothing while this cluster elects or is away.
+        // A registry of another cluster is not fatal while this cluster's registry is electing a leader or is
+        // unreachable.
         assert_eq!(worst(&[Some(WrongCluster), Some(NotLeader)]), (Some(NotLeader), false));
         assert_eq!(worst(&[Some(WrongCluster), None]), (None, false));
-        // A wrong secret is refused by all, and a right one by a replica that has another.
+        // A wrong secret is rejected by all replicas. The right secret is rejected only by a replica that has
+        // a different secret.
         assert_eq!(worst(&[None, Some(Unauthorized)]), (Some(Unauthorized), true));
         assert_eq!(worst(&[Some(Unauthorized), Some(NotLeader)]), (Some(NotLeader), false));
         assert_eq!(worst(&[Some(Unauthorized), Some(Busy)]), (Some(Busy), false));
-        // The last one is in this process.
+        // The last replica runs in this process, so it shares the wrong secret.
         assert_eq!(
             worst(&[Some(Unauthorized), Some(Unauthorized), Some(NotLeader)]),
             (Some(Unauthorized), true)

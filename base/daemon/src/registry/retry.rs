@@ -1,4 +1,4 @@
-//! How often a daemon asks again, and when it logs that shuckle stays away.
+//! Retry intervals for requests to shuckle, and rate-limited logging while shuckle is unreachable.
 
 use std::time::Duration;
 
@@ -10,27 +10,28 @@ use super::RegistryCallError;
 pub(super) const RETRY: Duration = Duration::from_millis(50);
 /// The pause between requests for a map that has just changed.
 pub(super) const EAGER: Duration = Duration::from_millis(100);
-/// The shortest pause of a daemon that has just begun to ask.
+/// Minimum pause between requests, used when a daemon has just started.
 const EAGER_MIN: Duration = Duration::from_millis(10);
-/// Failures are not logged for this long, since daemons start in any order and an election takes a while.
+/// How long failures go unlogged, since daemons start in any order and an election takes a while.
 const SILENCE: Duration = Duration::from_secs(3);
-/// How often a shuckle that stays away is logged.
+/// Interval between log messages while shuckle remains unreachable.
 const COMPLAIN_EVERY: Duration = Duration::from_secs(10);
 
-/// The pause after news, for a daemon that has been asking for `age`. A start is a chain of steps that each wait for such a pause, so
-/// it begins shorter than [`EAGER`]. That costs a dozen more requests for each start.
+/// Returns the pause after a change, for a daemon that has been sending requests for `age`. Startup is a
+/// chain of steps that each wait for this pause, so it is initially shorter than [`EAGER`]. That costs about
+/// a dozen extra requests per start.
 pub(super) fn eager(age: Duration) -> Duration {
     (age / 4).clamp(EAGER_MIN, EAGER)
 }
 
-/// A random pause between half and one and a half times as long, so that daemons that failed together do not return
-/// together.
+/// Returns a random duration between 0.5 and 1.5 times `pause`, so that daemons that failed together do not
+/// retry together.
 pub(super) fn jittered(pause: Duration) -> Duration {
     let random = getrandom::u32().unwrap_or(u32::MAX / 2);
     pause.mul_f64(0.5 + f64::from(random) / f64::from(u32::MAX))
 }
 
-/// Logs a repeated failure only after it has lasted a while, and then now and then.
+/// Logs a recurring failure only after it has lasted a while, and periodically after that.
 #[derive(Debug, Default)]
 pub(super) struct Complaints {
     since: Option<Instant>,

@@ -1,4 +1,4 @@
-//! The cluster map as it changes.
+//! Watches the cluster map for changes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,8 +15,8 @@ use tokio_util::task::AbortOnDropHandle;
 use super::Registry;
 use super::retry::{Complaints, EAGER, RETRY, eager, jittered};
 
-/// The pause between requests for a map that has not changed for long. A caller that finds the map wrong asks for a new
-/// one.
+/// Poll interval for a map that has been unchanged for a long time. A caller that finds the map stale
+/// requests a refresh instead of waiting.
 const AT_REST: Duration = Duration::from_secs(5);
 
 impl Registry {
@@ -29,7 +29,8 @@ impl Registry {
     }
 }
 
-/// The latest cluster map. Cheap to clone; the watching ends with the last clone.
+/// A handle to the latest cluster map. Cheap to clone. The background task stops when the last clone is
+/// dropped.
 #[derive(Debug, Clone)]
 pub struct MapWatch {
     receiver: watch::Receiver<Arc<pb::ClusterMapReply>>,
@@ -38,22 +39,22 @@ pub struct MapWatch {
 }
 
 impl MapWatch {
-    /// The last map.
+    /// Returns the latest map.
     pub fn get(&self) -> Arc<pb::ClusterMapReply> {
         Arc::clone(&self.receiver.borrow())
     }
 
-    /// Asks for a new map now, because this one has turned out to be wrong.
+    /// Requests a new map now, because the current map has turned out to be stale.
     pub fn refresh(&self) {
         self.refresh.notify_one();
     }
 
-    /// Waits for the next map. Returns false when the watching has ended.
+    /// Waits for the next map. Returns false if the watch has stopped.
     pub async fn changed(&mut self) -> bool {
         self.receiver.changed().await.is_ok()
     }
 
-    /// For callers that wait in another way.
+    /// Returns the underlying receiver, for callers that need to wait in another way.
     pub fn receiver(&self) -> watch::Receiver<Arc<pb::ClusterMapReply>> {
         self.receiver.clone()
     }
@@ -68,7 +69,8 @@ async fn watch_map(
 ) {
     let mut complaints = Complaints::default();
     let mut heard = false;
-    // A cluster that starts changes quickly, so ask again soon after a change, and less often when nothing changes.
+    // The map changes quickly while a cluster starts, so poll again soon after a change, and back off while
+    // nothing changes.
     let began = Instant::now();
     let mut pause = EAGER;
     loop {
@@ -109,7 +111,7 @@ async fn watch_map(
             () = tokio::time::sleep(pause.max(rest)) => {}
             () = async {
                 refresh.notified().await;
-                // Many callers may notice the same mistake at once.
+                // Coalesce refresh requests, because many callers may notice the same stale entry together.
                 tokio::time::sleep(RETRY.max(rest)).await;
             } => {}
             () = stop.cancelled() => return,
@@ -117,15 +119,16 @@ async fn watch_map(
     }
 }
 
-/// By how much a large cluster asks less eagerly, since all its daemons hear the same news.
+/// Returns the factor by which a large cluster lengthens its poll interval, since all its daemons react to
+/// the same changes.
 fn crowd(map: &pb::ClusterMapReply) -> u32 {
-    /// Those of three hosts.
+    /// Number of stores in a cluster of three hosts.
     const STORES: usize = 9;
     (map.stores.len() / STORES).clamp(1, 20) as u32
 }
 
-/// Whether two maps have the same daemons, groups and disks in the same condition, regardless of loads, counters and
-/// times.
+/// Returns whether two maps have the same daemons, groups and disks in the same condition, ignoring loads,
+/// counters and times.
 pub fn same_members(a: &pb::ClusterMapReply, b: &pb::ClusterMapReply) -> bool {
     let disk = |info: &pb::BlockServiceInfo| (info.id, info.flags, info.address.clone());
     same_groups(a, b)
@@ -134,8 +137,8 @@ pub fn same_members(a: &pb::ClusterMapReply, b: &pb::ClusterMapReply) -> bool {
         && a.block_services.iter().map(disk).eq(b.block_services.iter().map(disk))
 }
 
-/// Whether two maps have the same stores at the same places, and the same groups with the same present and wanted
-/// members and leaders.
+/// Returns whether two maps have the same stores at the same addresses, and the same groups with the same
+/// current and wanted members and leaders.
 pub fn same_groups(a: &pb::ClusterMapReply, b: &pb::ClusterMapReply) -> bool {
     let store = |a: &pb::StoreInfo, b: &pb::StoreInfo| {
         a.id == b.id

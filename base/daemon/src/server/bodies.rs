@@ -1,4 +1,5 @@
-//! What requests of strangers and all answers carry, with its bounds (DA-3).
+//! Limits on the request bodies of strangers (unauthenticated clients), and accounting of all response bodies
+//! (DA-3).
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -13,15 +14,17 @@ use tokio::time::{Sleep, sleep};
 
 use super::connections::Guest;
 
-/// The longest request of a stranger. A greeting, a login and an invitation have less than 1 KiB. Programs of 0.1.0 that show the cluster
-/// secret in a message are strangers to the port, too, and may name many disks.
+/// Maximum size of an unauthenticated request. A greeting, a login and an invitation are each under 1 KiB.
+/// However, 0.1.0 programs that send the cluster secret inside a message also look unauthenticated to the
+/// port, and their messages may list many disks.
 const STRANGER_BYTES_MAX: usize = 16 << 10;
-/// It must have come by then.
+/// Time within which the whole body of an unauthenticated request must arrive.
 const STRANGER_TIME_MAX: Duration = Duration::from_secs(10);
-/// Shorter parts of answers are not counted, as most answers of shards are: the streams that carry them take more.
+/// Response chunks shorter than this, such as most shard replies, are not counted, because the stream that
+/// carries them uses more memory than they do.
 const COUNTED_BYTES_MIN: usize = 1 << 10;
 
-/// The body of a stranger's request. It fails if it is long or slow.
+/// The body of an unauthenticated request, which fails if it is too long or arrives too slowly.
 struct Brief {
     body: Body,
     bytes_left: usize,
@@ -60,10 +63,10 @@ impl HttpBody for Brief {
     }
 }
 
-/// An answer that counts until its reader has taken it.
+/// A response body whose bytes are charged to the connection until the client has read them.
 pub(super) struct Answer {
     pub body: Body,
-    /// `None`: it does not count.
+    /// The connection to charge, or `None` if the response is not counted.
     pub guest: Option<Arc<Guest>>,
 }
 

@@ -1,18 +1,23 @@
-//! Who sends the requests of a connection, and what strangers get.
+//! Authenticates the requests on a connection, and decides what strangers (unauthenticated callers) may
+//! access.
 //!
-//! In an open cluster nothing is found out, and a request costs one look at whether that has changed. In a closed one, a request
-//! shows a pass, or comes from the user who runs this daemon. The kernel is asked for that user once per connection, and a pass is
-//! checked once as long as the next request shows the same one.
+//! An open cluster identifies no callers, and each request costs only one check of whether the cluster is
+//! still open. In a closed cluster, a request must present a pass (access token), or come from the user who
+//! runs this daemon. The kernel is asked for that user once per connection, and a pass is verified only once
+//! for as long as consecutive requests present the same pass.
 //!
-//! A request with an invalid pass comes from a stranger, whoever runs the program that sent it (WI-13). Otherwise a reader on this host
-//! would become an admin when the reader is removed, or when the pass ends.
+//! A request with an invalid pass is treated as a stranger's, regardless of which user runs the sending
+//! program (WI-13). Otherwise a reader on this host would become an admin when the reader is removed or the
+//! pass expires.
 //!
-//! A browser shows a cookie instead, which counts for pages only (`server/pages.rs`). An invalid one makes it a stranger, too.
+//! A browser presents a cookie instead, which is valid only for pages (`server/pages.rs`). An invalid cookie
+//! also makes the caller a stranger.
 //!
-//! Of strangers, a port reads a few short requests at a time (`server/bodies.rs`).
+//! A port reads only a few short requests at a time from a stranger (`server/bodies.rs`).
 //!
-//! A browser of that user also sends what the pages of other sites ask for. They can even give a name of their own this host's address.
-//! So the kernel's word counts only for requests that name this host as its own programs and pages do.
+//! The local user's browser also sends requests on behalf of other sites' pages, and such a site can even
+//! point one of its own names at this host's address (DNS rebinding). The user that the kernel reports is
+//! therefore trusted only for requests that name this host in the way that its own programs and pages do.
 
 use std::convert::Infallible;
 use std::future::ready;
@@ -48,17 +53,17 @@ use crate::gate::Gate;
 use crate::peer_user::{NoAnswer, is_me, peer_user};
 use crate::secret::Secret;
 
-/// What a closed cluster shows to everybody: whether a service is well, and its metrics.
+/// The pages that a closed cluster serves without authentication: health, readiness and metrics.
 const PUBLIC_PAGES: [&str; 3] = ["/healthz", "/readyz", "/metrics"];
-/// With this, the paths of share links begin. The rest is a secret, so no log has it.
+/// Path prefix of share links. The rest of the path is a secret, so it is never logged.
 pub const SHARE_LINKS: &str = "/s/";
-/// With this, the paths of all gRPC services begin.
+/// Prefix of the names of all gRPC services, with which their paths begin.
 const PACKAGE: &str = "eggs.";
-/// The paths of streams of calls end with one of these.
+/// Path suffixes of the methods that open a call stream.
 const OPENS_CALLS: [&str; 2] = ["Calls/Open", "Calls/OpenWrites"];
-/// Requests of a stranger that one connection can have under way.
+/// Maximum number of unauthenticated requests in flight on one connection.
 const STRANGER_REQUESTS_MAX: usize = 8;
-/// The answer of a closed cluster to another host that asks in plain text.
+/// The error that a closed cluster returns for a plain-text request from another host.
 pub const MUST_ENCRYPT: &str = "this cluster is closed: other hosts must encrypt their connections";
 const NO_PAGES: &str =
     "this cluster is closed: `eggsctl dashboard` prints a link that logs a browser in over https";
@@ -68,12 +73,13 @@ const TOO_MANY: &str = "too many requests at a time without a valid pass";
 const OTHER_NAME: &str = "this cluster is closed, and the request has no valid pass. The local user who runs the cluster \
                           needs none, but must ask localhost, an IP address, or the advertised name, and use no proxy";
 
-/// Who has sent a request. In an open cluster that is anybody, and also if the request came through no port.
+/// Returns the caller that sent a request. The result is `Caller::Anybody` in an open cluster, and for a
+/// request that did not arrive through a port.
 pub fn caller_of(extensions: &Extensions) -> Caller {
     extensions.get().cloned().unwrap_or(Caller::Anybody)
 }
 
-/// The address that a request to the registry has come from.
+/// Returns the source address of a request to the registry.
 pub fn address_of(extensions: &Extensions) -> Option<IpAddr> {
     extensions.get().map(|Sender(address)| *address)
 }
@@ -81,16 +87,17 @@ pub fn address_of(extensions: &Extensions) -> Option<IpAddr> {
 #[derive(Clone)]
 struct Sender(IpAddr);
 
-/// Whether no other host can read the answer to a request: it came from this host, or is encrypted.
+/// Returns whether no other host can read the response to a request, because the request came from this host
+/// or is encrypted.
 pub fn is_private(extensions: &Extensions) -> bool {
     extensions.get::<Exposed>().is_none()
 }
 
-/// Marks the requests of other hosts that do not encrypt.
+/// Marks unencrypted requests from other hosts.
 #[derive(Clone)]
 struct Exposed;
 
-/// Goes with a stranger's request until it is answered.
+/// A concurrency permit that is attached to an unauthenticated request until the request is answered.
 #[derive(Clone)]
 struct StrangerPermit {
     _permit: Arc<OwnedSemaphorePermit>,
@@ -99,32 +106,33 @@ struct StrangerPermit {
 /// Where a connection comes from.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Origin {
-    /// Our address and that of the other end, if the connection was still there.
+    /// The local and the remote address, or `None` if the connection had already closed.
     pub ends: Option<(SocketAddr, SocketAddr)>,
-    /// Both ends are on this host.
+    /// Whether both ends are on this host.
     pub is_local: bool,
-    /// Other hosts can read it.
+    /// Whether other hosts can read the traffic, because it leaves this host unencrypted.
     pub is_exposed: bool,
 }
 
-/// One connection with HTTP. It answers the requests, or refuses them.
+/// One HTTP connection, which authenticates each request and then serves or rejects it.
 pub(super) struct Connection {
     router: Router,
-    /// `None`: the port belongs to no cluster, and answers everybody.
+    /// The port's cluster membership. If `None`, the port belongs to no cluster and serves all callers.
     member: Option<Member>,
     pages: Option<Arc<dyn Pages>>,
     is_encrypted: bool,
     origin: Origin,
     guest: Arc<Guest>,
-    /// For requests of a stranger.
+    /// Limits the number of concurrent unauthenticated requests.
     permits: Arc<Semaphore>,
-    /// Is there if another host has asked in plain text.
+    /// Set once another host has sent a plain-text request, so that the gate counts this connection.
     plain: OnceLock<Arc<()>>,
-    /// Who has the other end, once a request without a pass has asked for it and the kernel has answered.
+    /// The identity of the other end. Set once a request without a pass has needed it and the kernel has
+    /// answered.
     peer: OnceLock<Peer>,
-    /// The last good pass.
+    /// The last valid pass that was presented on this connection.
     shown: Mutex<Option<Shown>>,
-    /// For streams of calls.
+    /// Limits the number of call streams.
     places: Arc<Semaphore>,
     stop: CancellationToken,
 }
@@ -132,7 +140,8 @@ pub(super) struct Connection {
 #[derive(Debug, Clone)]
 struct Peer {
     caller: Caller,
-    /// It is on this host, and this process may not ask the kernel for its user.
+    /// Whether the peer may be the daemon's own user: it is on this host, but this process is not allowed to
+    /// ask the kernel for its user.
     may_be_ours: bool,
 }
 
@@ -168,7 +177,8 @@ where
             request.extensions_mut().insert(Sender(other.ip().to_canonical()));
         }
         let is_stranger = request.extensions().get::<StrangerPermit>().is_some();
-        // Block services bound what they hold themselves (BL-9).
+        // Responses of block services are not counted, because those services limit their own memory use
+        // (BL-9).
         let guest = (service_of(&request) != BLOCKS).then(|| Arc::clone(&self.guest));
         let request = request.map(Body::new);
         let request = if is_stranger { request.map(of_stranger) } else { request };
@@ -210,12 +220,12 @@ impl Connection {
         Connection { pages, is_encrypted, ..self }
     }
 
-    /// Its streams of calls end at `stop`.
+    /// Makes the connection's call streams end when `stop` is cancelled.
     pub(super) fn until(self, stop: CancellationToken) -> Connection {
         Connection { stop, ..self }
     }
 
-    /// Of a stream of calls that was let in.
+    /// Returns the context for a call stream whose opening request has been admitted.
     fn terms<B>(&self, request: &Request<B>) -> Terms {
         let secret = self.member.as_ref().map(|member| member.secret.clone());
         let is_known = request.extensions().get::<Caller>().is_some();
@@ -232,8 +242,8 @@ impl Connection {
         Terms { is_valid: Arc::new(is_valid), stop: self.stop.clone(), places: Arc::clone(&self.places) }
     }
 
-    /// Finds out who sends a request, for the service that gets it. The result is the answer to a request that gets no further: its
-    /// body is never read (DA-7).
+    /// Authenticates a request and attaches the caller to it for the target service. Returns the error
+    /// response if the request is rejected, in which case its body is never read (DA-7).
     fn refuse<B>(&self, request: &mut Request<B>) -> Option<Response> {
         if self.origin.is_exposed {
             request.extensions_mut().insert(Exposed);
@@ -298,8 +308,10 @@ impl Connection {
         None
     }
 
-    /// The registry looks itself what a stranger asks. The dashboard is also for people on a host whose daemons may not ask who they are.
-    /// A program that names this host in its own way (`is_misnamed`) can still get a pass for its login.
+    /// Returns whether a stranger may send this request. The registry checks the requests of strangers
+    /// itself. The dashboard is also available to people on a host whose daemons are not allowed to ask the
+    /// kernel for local users. A program that uses an unrecognized name for this host (`is_misnamed`) can
+    /// still get a pass for its login.
     fn is_for_strangers<B>(&self, request: &Request<B>, is_misnamed: bool) -> bool {
         let service = service_of(request);
         if service.starts_with(PACKAGE) {
@@ -312,14 +324,14 @@ impl Connection {
             || request.method() == Method::GET && !is_misnamed && !has_shown && self.peer().may_be_ours
     }
 
-    /// The pages of the port, unless the request is for a gRPC service or comes from another site.
+    /// Returns the port's pages, unless the request is for a gRPC service or comes from another site.
     fn pages_for<B>(&self, request: &Request<B>) -> Option<&dyn Pages> {
         let is_for_pages =
             |_: &&dyn Pages| !service_of(request).starts_with(PACKAGE) && !is_of_other_site(request);
         self.pages.as_deref().filter(is_for_pages)
     }
 
-    /// The user of a pass. `None`: it is invalid.
+    /// Returns the caller that a pass identifies, or `None` if the pass is invalid.
     fn by_pass(&self, gate: &Gate, text: &[u8]) -> Option<Caller> {
         let mut last = self.shown.lock();
         if let Some(shown) = last.as_ref().filter(|shown| *shown.text == *text) {
@@ -335,7 +347,8 @@ impl Connection {
         self.peer_by(peer_user)
     }
 
-    /// `ask` asks the kernel. If it fails, the next request asks again.
+    /// Identifies the peer, using `ask` to query the kernel. A failed query is not cached, so the next
+    /// request tries again.
     fn peer_by(&self, ask: impl FnOnce(SocketAddr, SocketAddr) -> Result<Option<u32>, NoAnswer>) -> Peer {
         if let Some(peer) = self.peer.get() {
             return peer.clone();
@@ -357,30 +370,32 @@ impl Connection {
     }
 }
 
-/// The pass that a request shows, which may be invalid.
+/// Returns the unverified pass in a request's headers.
 pub fn shown_pass(headers: &HeaderMap) -> Option<&[u8]> {
     headers.get(AUTHORIZATION)?.as_bytes().strip_prefix(b"Bearer ")
 }
 
-/// The first part of a request's path: the service, if it is gRPC.
+/// Returns the first segment of a request's path, which for gRPC is the service name.
 fn service_of<B>(request: &Request<B>) -> &str {
     request.uri().path().split('/').nth(1).unwrap_or_default()
 }
 
-/// The host and port that a request asks, in the words of its sender.
+/// Returns the host and port that a request is addressed to, as the sender wrote them.
 fn asked<B>(request: &Request<B>) -> Option<&str> {
     let in_header = || request.headers().get(HOST).map(|host| host.to_str().unwrap_or_default());
     request.uri().authority().map(Authority::as_str).or_else(in_header)
 }
 
-/// Whether a proxy says that it sends the request for somebody else. The user who runs the proxy is not that sender.
+/// Returns whether the request has headers that show it was forwarded by a proxy. The user who runs the proxy
+/// is not the request's real sender.
 fn is_forwarded<B>(request: &Request<B>) -> bool {
     let is_mark =
         |name: &str| name.starts_with("x-forwarded-") || ["forwarded", "via", "x-real-ip"].contains(&name);
     request.headers().keys().any(|name| is_mark(name.as_str()))
 }
 
-/// Whether a browser says that a page of another site has sent the request. Programs send no such header.
+/// Returns whether the `ConnectionOrigin` header shows that a page of another site sent the request. Only
+/// browsers send that header.
 pub fn is_of_other_site<B>(request: &Request<B>) -> bool {
     let Some(origin) = request.headers().get(ORIGIN) else { return false };
     let site = origin.to_str().ok().and_then(|origin| origin.split_once("://"));
@@ -390,7 +405,8 @@ pub fn is_of_other_site<B>(request: &Request<B>) -> bool {
     }
 }
 
-/// Whether a request names this host in a way that no other site can take for itself. Every browser names the host.
+/// Returns whether a request addresses this host by a name that no other site can claim. A request without a
+/// host name is accepted, because every browser sends one.
 pub fn is_asked_here<B>(request: &Request<B>, advertised: &str) -> bool {
     let Some(asked) = asked(request) else { return true };
     let Ok(asked) = asked.parse::<Authority>() else { return false };
@@ -419,7 +435,7 @@ mod tests {
     use super::*;
     use crate::Secret;
 
-    /// WI-13.
+    /// Checks invariant WI-13.
     #[test]
     fn an_invalid_pass_never_makes_its_sender_the_local_user() {
         let secret = Secret::from_bytes([3; 32]);

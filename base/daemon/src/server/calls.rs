@@ -1,7 +1,9 @@
-//! The server's end of a stream of calls (ADR 0048). The task of the stream runs all its requests, so none needs a task of its own.
+//! The server side of a call stream, which multiplexes many requests on one gRPC stream (ADR 0048). The
+//! stream's task runs all its requests, so no request needs its own task.
 //!
-//! The caller is found once, when the stream opens. The stream ends in order when that is not valid any more (WI-3), or when the daemon
-//! stops: it reads no more requests and answers those that it has begun.
+//! The caller is authenticated once, when the stream opens. The stream shuts down gracefully when that
+//! authentication is no longer valid (WI-3), or when the daemon stops: it reads no more requests, and answers
+//! the requests that it has started.
 
 use std::sync::Arc;
 
@@ -13,25 +15,26 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
-/// Streams of calls on one connection. Their replies do not count as unread while they wait for each other (WI-4).
+/// Maximum number of call streams on one connection. Their replies do not count as unread while they are
+/// queued behind each other (WI-4).
 pub(super) const CALL_STREAMS_MAX: usize = 4;
 
-/// What a stream of calls sends.
+/// The stream of replies that a call stream sends.
 pub type Replies = BoxStream<'static, Result<pb::Envelope, Status>>;
 
-/// What a stream of calls knows of its connection.
+/// The state that a call stream receives from its connection.
 #[derive(Clone)]
 pub(super) struct Terms {
-    /// Whether the caller that has opened the stream would still be found.
+    /// Returns whether the caller that opened the stream would still be authenticated.
     pub is_valid: Arc<dyn Fn() -> bool + Send + Sync>,
     pub stop: CancellationToken,
     pub places: Arc<Semaphore>,
 }
 
-/// Serves a stream of calls. If `answer` returns `None`, the client makes an ordinary call.
+/// Serves a call stream. If `answer` returns `None` for a request, the client falls back to an ordinary call.
 ///
 /// # Errors
-/// The connection has too many such streams, or the request came through no port.
+/// Fails if the connection has too many call streams, or if the request did not arrive through a port.
 pub fn calls<Q, R, F>(
     request: Request<Streaming<pb::Envelope>>,
     answer: impl Fn(Q) -> F + Send + 'static,

@@ -1,10 +1,11 @@
-//! All connections of a port, and which of them end so that the others are served (DA-3).
+//! Tracks the connections of a port, and closes some of them so that the rest can be served (DA-3).
 //!
-//! - In a closed cluster, a connection is a stranger's until its other end has shown who it is. Strangers have a share of the port's
-//!   connections. When that is full, or the port, the connection ends that has been a stranger's for longest. But each has a moment to show
-//!   itself: after a restart thousands of clients may come at once, and must not end each other.
-//! - Answers stay in memory until their readers take them. When those of all connections are too much, the connection ends that has most
-//!   of them.
+//! - In a closed cluster, a connection counts as a stranger's until its client has authenticated. Strangers
+//!   may use only a share of the port's connections. When that share or the whole port is full, the oldest
+//!   unauthenticated connection is closed. Each connection first gets a grace period to authenticate, because
+//!   thousands of clients may connect together after a restart and must not evict each other.
+//! - Responses stay in memory until the client reads them. When the total across all connections exceeds the
+//!   limit, the connection with the most unread bytes is closed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,12 +18,12 @@ use tokio_util::sync::CancellationToken;
 
 #[derive(Debug)]
 pub(super) struct Limits {
-    /// With this many connections of strangers, a new one takes the place of another.
+    /// Number of unauthenticated connections at which a new connection evicts the oldest of them.
     pub strangers: usize,
-    /// How long a stranger has at least, to show itself.
+    /// Minimum time that a connection gets to authenticate before it can be evicted.
     pub patience: Duration,
-    /// The most bytes of answers that wait for their readers. Answers about blocks do not count, since those have limits of their own
-    /// (BL-9).
+    /// Maximum total size of unread responses, in bytes. Responses of block services do not count, since they
+    /// have their own limits (BL-9).
     pub unread: usize,
 }
 
@@ -35,28 +36,28 @@ impl Limits {
 #[derive(Debug)]
 pub(super) struct Connections {
     limits: Limits,
-    /// Bytes that wait for their readers.
+    /// Total bytes of unread responses on all connections.
     unread: AtomicUsize,
     open: Mutex<Open>,
 }
 
-/// The open connections, by their numbers: the oldest first.
+/// The open connections, keyed by sequence number, so that the oldest comes first.
 #[derive(Debug, Default)]
 struct Open {
     last: u64,
     all: BTreeMap<u64, Arc<State>>,
-    /// Those that may be strangers', and when they came.
+    /// The connections that have not authenticated yet, with the time at which each was accepted.
     strangers: BTreeMap<u64, Instant>,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    /// Bytes that wait for the reader of this connection.
+    /// Bytes of unread responses on this connection.
     unread: AtomicUsize,
     end: CancellationToken,
 }
 
-/// A connection that is open.
+/// A handle to an open connection, which deregisters the connection when dropped.
 #[derive(Debug)]
 pub struct Guest {
     port: Arc<Connections>,
@@ -70,7 +71,7 @@ impl Connections {
         Arc::new(Connections { limits, unread: AtomicUsize::new(0), open: Mutex::default() })
     }
 
-    /// Takes in a new connection. An open cluster knows no strangers.
+    /// Registers a new connection. Unauthenticated connections are evicted only if the cluster is closed.
     pub(super) fn enter(self: &Arc<Self>, is_closed: bool) -> Arc<Guest> {
         let state = Arc::<State>::default();
         let mut open = self.open.lock();
@@ -85,7 +86,7 @@ impl Connections {
         Arc::new(Guest { port: Arc::clone(self), number, state, is_known: AtomicBool::new(false) })
     }
 
-    /// Ends the connection that has been a stranger's for longest, if that has had its time.
+    /// Closes the oldest unauthenticated connection, if its grace period has passed.
     pub(super) fn end_stranger(&self) {
         self.open.lock().end_stranger(self.limits.patience);
     }
@@ -93,7 +94,8 @@ impl Connections {
     fn end_slowest(&self) {
         let open = self.open.lock();
         let slowest = open.all.values().max_by_key(|state| state.unread.load(Ordering::Relaxed));
-        // Its memory is free in a moment, and until then no other one has to end.
+        // If that connection is already closing, its memory will be freed shortly, so no other connection
+        // needs to be closed.
         if let Some(slowest) = slowest.filter(|state| !state.end.is_cancelled()) {
             let bytes = slowest.unread.load(Ordering::Relaxed);
             tracing::warn!(bytes, "ended the connection with most answers that its reader does not take");
@@ -113,7 +115,7 @@ impl Open {
 }
 
 impl Guest {
-    /// Call this when the other end has shown that the cluster knows it. From then on, no newcomer takes its place.
+    /// Marks the connection as authenticated. From then on, a new connection cannot evict it.
     pub fn let_in(&self) {
         if !self.is_known.load(Ordering::Relaxed) {
             self.is_known.store(true, Ordering::Relaxed);
@@ -121,12 +123,12 @@ impl Guest {
         }
     }
 
-    /// Waits until the connection must end.
+    /// Waits until the connection is told to close.
     pub(super) async fn ended(&self) {
         self.state.end.cancelled().await;
     }
 
-    /// A part of an answer, which counts until it was sent.
+    /// Wraps a chunk of a response so that it counts as unread until it has been sent.
     pub(super) fn unread(self: &Arc<Self>, bytes: Bytes) -> Bytes {
         let length = bytes.len();
         self.state.unread.fetch_add(length, Ordering::Relaxed);

@@ -1,7 +1,8 @@
-//! The routes of gRPC services, which programs can use and web pages cannot (DA-8).
+//! Routes for gRPC services, which programs can use but web pages cannot (DA-8).
 //!
-//! Any page can make a browser send a POST with any body to a port on the loopback, and tonic would take that for a call. But browsers
-//! speak HTTP/2 only inside TLS, send gRPC's content type only if the port agrees, and name the page in `Origin`. Each of these is checked.
+//! Any page can make a browser send a POST with an arbitrary body to a loopback port, and tonic would treat
+//! that as a call. However, browsers use HTTP/2 only inside TLS, send gRPC's content type only if the server
+//! allows it, and name the page in `ConnectionOrigin`. This module checks all three.
 
 use std::convert::Infallible;
 use std::future::ready;
@@ -16,8 +17,8 @@ use futures_util::future::Either;
 use tonic::server::NamedService;
 use tower::{Service, ServiceExt as _, service_fn};
 
-/// The routes of one gRPC service, to be merged with others. Set the limits of the service's messages before
-/// (`max_decoding_message_size`, `max_encoding_message_size`).
+/// Returns the routes of one gRPC service, to be merged with other routes. Set the service's message size
+/// limits first (`max_decoding_message_size`, `max_encoding_message_size`).
 pub fn grpc<S>(service: S) -> Router
 where
     S: Service<Request, Error = Infallible> + NamedService + Clone + Send + Sync + 'static,
@@ -31,14 +32,15 @@ where
     Router::new().route_service(&format!("/{}/{{*rest}}", S::NAME), guarded)
 }
 
-/// Whether a request has the content type of gRPC. That of gRPC-Web is another one.
+/// Returns whether a request has the gRPC content type. The gRPC-Web content type does not match.
 pub(super) fn is_grpc<B>(request: &axum::http::Request<B>) -> bool {
     let kind = request.headers().get(CONTENT_TYPE);
     let rest = kind.and_then(|kind| kind.as_bytes().strip_prefix(b"application/grpc"));
     matches!(rest, Some([] | [b'+' | b';', ..]))
 }
 
-/// The answer to a request that no gRPC client has sent. Every `Origin` is foreign, since the dashboard makes no calls.
+/// Returns an error response if the request did not come from a gRPC client. Any `ConnectionOrigin` header is
+/// rejected, since the dashboard makes no gRPC calls.
 fn refusal(request: &Request) -> Option<Response> {
     let (code, why) = if request.headers().contains_key(ORIGIN) {
         (StatusCode::FORBIDDEN, "web pages may not make gRPC calls")

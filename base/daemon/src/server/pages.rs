@@ -1,4 +1,4 @@
-//! What a port asks of the dashboard, whose visitors show a cookie instead of a pass.
+//! The interface between a port and the dashboard, whose visitors present a cookie instead of a pass.
 
 use std::fmt;
 use std::sync::Arc;
@@ -7,13 +7,15 @@ use axum::http::HeaderMap;
 use eggs_proto::access::Caller;
 use eggs_wire::BrowserCertificate;
 
-/// Pages with logins of their own. A cookie never counts for gRPC (DA-8).
+/// Web pages that have their own login mechanism. A cookie never authenticates a gRPC call (DA-8).
 pub trait Pages: fmt::Debug + Send + Sync + 'static {
     fn certificate(&self) -> Arc<BrowserCertificate>;
 
-    /// Whether strangers may ask for this path over TLS: to log in, or with a share link.
+    /// Returns whether unauthenticated clients may request `path` over TLS, for example to log in or to use a
+    /// share link.
     fn is_public(&self, path: &str) -> bool;
 
-    /// The user of a request's cookie, or a stranger if that is invalid. `None`: the request has no cookie.
+    /// Returns the user that a request's cookie identifies, or a stranger if the cookie is invalid. Returns
+    /// `None` if the request has no cookie.
     fn visitor(&self, headers: &HeaderMap) -> Option<Caller>;
 }

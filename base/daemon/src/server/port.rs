@@ -1,10 +1,11 @@
-//! What a new connection speaks, and whether it may.
+//! Detects the protocol of a new connection, and decides whether it is allowed.
 //!
-//! The first bytes decide: a TLS hello, the magic of [`Streams`], or else HTTP. Inside TLS, the protocol that both ends agreed
-//! on decides in the same way. The protocol name `eggswire` is reserved, and refused.
+//! The first bytes decide the protocol: a TLS hello, the magic of [`Streams`], or otherwise HTTP. Inside TLS,
+//! the protocol negotiated through ALPN decides in the same way. The protocol name `eggswire` is reserved and
+//! is rejected.
 //!
-//! Plain text from other hosts is accepted until the cluster is closed. Within a host it always is. Who may ask for what is found out
-//! for each request (`server/caller.rs`).
+//! Plain text from other hosts is accepted until the cluster is closed. Plain text from the same host is
+//! always accepted. Authorization is checked for each request (`server/caller.rs`).
 
 use std::io;
 use std::sync::{Arc, OnceLock};
@@ -25,16 +26,17 @@ use super::connections::{Connections, Guest};
 use super::{MAGIC_BYTES, PREFACE_TIMEOUT, Pages, Routes, Streams, serve_http, unknown};
 use crate::secret::Secret;
 
-/// The first byte of a TLS hello, with which no HTTP request begins.
+/// The first byte of a TLS hello. No HTTP request begins with this byte.
 const TLS_HANDSHAKE: u8 = 0x16;
-/// The pause before the next look for the magic, doubled each time. The first packet nearly always has all of it.
+/// Initial pause before peeking again for the rest of the magic, doubled after each attempt. The first packet
+/// nearly always contains the whole magic.
 const MAGIC_PAUSE: Duration = Duration::from_millis(5);
 
-/// The member of a cluster that a port belongs to.
+/// The identity of a port as a member of a cluster.
 #[derive(Debug, Clone)]
 pub(super) struct Member {
     pub secret: Secret,
-    /// Empty until the cluster is known.
+    /// The cluster id, which is unset until the cluster is known.
     pub cluster: Arc<OnceLock<ClusterId>>,
     pub advertised: String,
 }
@@ -46,7 +48,7 @@ enum Protocol {
     Http,
 }
 
-/// What all connections of a port share.
+/// State shared by all connections of a port.
 pub(super) struct Port {
     router: Router,
     streams: Option<Arc<dyn Streams>>,
@@ -69,12 +71,13 @@ impl Port {
         }
     }
 
-    /// `None`: the port belongs to no cluster.
+    /// Returns whether the cluster is closed, or `None` if the port belongs to no cluster.
     pub(super) fn is_closed(&self) -> Option<bool> {
         self.member.as_ref().map(|member| member.secret.gate().is_closed())
     }
 
-    /// Ends the connection of a stranger that has had time to show itself, if there is one, because a new connection needs its place.
+    /// Frees a slot for a new connection by closing an unauthenticated connection whose grace period has
+    /// passed, if there is one.
     pub(super) fn make_room(&self) {
         if self.is_closed() == Some(true) {
             self.connections.end_stranger();
@@ -87,7 +90,8 @@ impl Port {
         self.serve_from(is_local, stream, stop).await;
     }
 
-    /// Serves a connection from this process, until its other end goes or `stop`. Without a pass, that is a stranger like any other.
+    /// Serves an in-process connection until the client disconnects or `stop` is cancelled. Without a pass,
+    /// the client is a stranger like any other.
     pub(super) async fn serve_inside(self: Arc<Self>, mut calls: in_process::Calls, stop: CancellationToken) {
         let origin = Origin { ends: None, is_local: true, is_exposed: false };
         let connection =
@@ -131,7 +135,7 @@ impl Port {
         if exposed.is_some() {
             metrics::counter!("eggs_connections_plain_total").increment(1);
         }
-        // A closed cluster has public pages, so it accepts new connections with HTTP.
+        // A closed cluster still has public pages, so it accepts new plain-text HTTP connections.
         let ends = exposed.filter(|trust| !trust.is_closed() || protocol != Protocol::Http);
         let closed = async {
             match ends {
@@ -168,7 +172,8 @@ impl Port {
         }
     }
 
-    /// Finds out what a connection speaks. If that is TLS, this does the handshake, and the answer is what is spoken inside.
+    /// Detects the protocol of a connection. For TLS, performs the handshake and returns the protocol used
+    /// inside it.
     async fn begin(&self, stream: TcpStream) -> io::Result<(Socket, Protocol)> {
         let magic = self.streams.as_ref().map(|streams| streams.magic());
         let protocol = protocol_of(&stream, magic).await?;
@@ -182,8 +187,8 @@ impl Port {
         Ok((Either::Right(stream), protocol))
     }
 
-    /// The certificate is signed for the first connection that is encrypted. Before the cluster is known it lacks the cluster's
-    /// name, so it is not kept.
+    /// Returns the port's TLS identity, signing the certificate on the first encrypted connection. A
+    /// certificate that is signed before the cluster is known lacks the cluster's name, so it is not cached.
     fn identity(&self, member: &Member, magic: Option<[u8; MAGIC_BYTES]>) -> io::Result<Identity> {
         if let Some(identity) = self.identity.get() {
             return Ok(identity.clone());
@@ -197,14 +202,14 @@ impl Port {
             identity = identity.for_browsers(pages.certificate());
         }
         if cluster.is_some() {
-            // If another connection was faster, both certificates are good.
+            // Another connection may have set the identity first. Both certificates are valid.
             let _ = self.identity.set(identity.clone());
         }
         Ok(identity)
     }
 }
 
-/// What a connection begins with. The bytes stay unread.
+/// Detects the protocol from the first bytes of a connection, without consuming them.
 async fn protocol_of(stream: &TcpStream, magic: Option<[u8; MAGIC_BYTES]>) -> io::Result<Protocol> {
     let mut first = [0; MAGIC_BYTES];
     let mut pause = MAGIC_PAUSE;
@@ -242,7 +247,7 @@ mod tests {
 
     const LONG_BYTES: usize = 256 << 10;
 
-    /// Sends back what it receives.
+    /// A stream protocol that echoes its input.
     struct Echo;
 
     impl Streams for Echo {
@@ -295,7 +300,7 @@ mod tests {
         (client, tokio::spawn(served))
     }
 
-    /// A connection that the port takes for one from another host.
+    /// Opens a connection that the port treats as coming from another host.
     async fn from_afar(port: &Arc<Port>) -> (TcpStream, JoinHandle<()>) {
         connection(port, false).await
     }
@@ -304,7 +309,8 @@ mod tests {
         ask_with(&mut stream, path, &format!("content-type: {kind}\r\n")).await
     }
 
-    /// Sends a request with more headers, and returns the whole answer. The connection stays open.
+    /// Sends a request with the extra headers `more`, and returns the whole response. The connection stays
+    /// open.
     async fn ask_with(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), path: &str, more: &str) -> String {
         let host = if more.contains("host: ") { "" } else { "host: localhost\r\n" };
         let request = format!("GET {path} HTTP/1.1\r\n{host}{more}\r\n");
@@ -322,7 +328,7 @@ mod tests {
         }
     }
 
-    /// WI-3, WI-13.
+    /// Checks invariants WI-3 and WI-13.
     #[tokio::test]
     async fn a_call_from_this_process_needs_a_pass_too() {
         let secret = Secret::from_bytes([3; 32]);
@@ -344,7 +350,8 @@ mod tests {
         assert!(calls.is_closed());
     }
 
-    /// WI-3: whoever has not shown a pass is not read for long, and does not stay while others want to connect.
+    /// WI-3: a client without a pass can send only short requests, and is evicted when other clients want to
+    /// connect.
     #[tokio::test]
     async fn strangers_are_brief_and_give_way() {
         let secret = Secret::from_bytes([3; 32]);
@@ -355,7 +362,7 @@ mod tests {
             (secret.trust().encrypt(stream, b"http/1.1").await.unwrap(), served)
         };
         let (mut known, _served) = encrypted().await;
-        // What usually ends the header is the end of these bodies.
+        // The CRLF that normally ends the header serves as the last two bytes of these bodies.
         let short = "content-length: 2\r\n\r\n";
         let long = "x".repeat(20_000);
         let long = format!("content-length: 20002\r\n\r\n{long}");
@@ -377,7 +384,7 @@ mod tests {
         }
     }
 
-    /// WI-4.
+    /// Checks invariant WI-4.
     #[tokio::test]
     async fn a_client_that_asks_much_and_reads_nothing_ends() {
         let limits = Limits { unread: 4 * LONG_BYTES, ..Limits::new(100) };
@@ -399,7 +406,7 @@ mod tests {
         format!("authorization: Bearer {pass}\r\n")
     }
 
-    /// WI-11, WI-12.
+    /// Checks invariants WI-11 and WI-12.
     #[tokio::test]
     async fn other_hosts_may_speak_plain_text_until_the_cluster_is_closed() {
         let secret = Secret::from_bytes([3; 32]);
@@ -415,7 +422,7 @@ mod tests {
         assert_eq!(&echo, b"testecho");
 
         secret.trust().close();
-        // The stream from before ends, too.
+        // The plain-text stream that was opened earlier is closed too.
         assert_eq!(stream.read(&mut echo).await.unwrap(), 0);
         let refused = ask(from_afar(&port).await.0, "/page", "text/plain").await;
         assert!(refused.starts_with("HTTP/1.1 403") && refused.contains("closed"), "{refused}");
@@ -443,7 +450,7 @@ mod tests {
         let forged = ann.sign(&[0; 32]);
         assert!(ask_with(&mut stream, "/caller", &shows(&forged)).await.ends_with("Anybody"));
 
-        // The connection stays, and its next request has a caller.
+        // The connection survives the closing of the cluster, and its next request is authenticated.
         let access = pb::Access { closed: true, epoch: 9, removed: Vec::new() };
         secret.gate().learn(&access);
         for _ in 0..2 {
@@ -460,7 +467,7 @@ mod tests {
         let grpc = "content-type: application/grpc\r\n";
         let refused = ask_with(&mut stream, "/eggs.v1.ShardService/Call", grpc).await;
         assert!(refused.contains("grpc-status: 16"), "{refused}");
-        // The registry knows what strangers may ask.
+        // Requests from strangers reach the registry, which checks them itself.
         let answer = ask_with(&mut stream, "/eggs.v1.RegistryService/Call", grpc).await;
         assert!(
             answer.ends_with("role: Stranger, number: 0, grants: [], id: 0, ways: [], is_lowered: false }"),
@@ -487,7 +494,8 @@ mod tests {
         );
     }
 
-    /// The browser of the local user sends them over connections that are that user's.
+    /// The local user's browser sends the requests of other sites' pages over connections that belong to that
+    /// user.
     #[tokio::test]
     async fn pages_of_other_sites_are_refused() {
         let secret = Secret::from_bytes([3; 32]);
@@ -514,7 +522,7 @@ mod tests {
         let registry = "/eggs.v1.RegistryService/Call";
         let refused = ask_with(&mut stream, registry, &format!("{foreign}{grpc}")).await;
         assert!(refused.contains("grpc-status: 16"), "{refused}");
-        // A program with a login may name this host as it likes.
+        // A program with a login may use any name for this host.
         let answer = ask_with(&mut stream, registry, &format!("{rebound}{grpc}")).await;
         assert!(
             answer.ends_with("role: Stranger, number: 0, grants: [], id: 0, ways: [], is_lowered: false }"),

@@ -1,4 +1,4 @@
-//! Where settings come from, and the messages about wrong ones.
+//! Tests of the sources of settings, and of the error messages for invalid settings.
 
 use std::ffi::OsString;
 use std::net::SocketAddr;
@@ -31,10 +31,10 @@ struct Settings {
     /// A number
     #[arg(long, default_value_t = 3)]
     copies: u8,
-    /// One of a pair
+    /// A setting that requires `--key`
     #[arg(long, requires = "key")]
     certificate: Option<PathBuf>,
-    /// The other one
+    /// The setting that `--certificate` requires
     #[arg(long)]
     key: Option<PathBuf>,
 }

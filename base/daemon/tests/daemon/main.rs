@@ -1,4 +1,4 @@
-//! What all daemons have: settings, a port, and their place in the registry.
+//! Tests of the parts that all daemons share: settings, the port, and the registry client.
 
 mod config;
 mod registry;

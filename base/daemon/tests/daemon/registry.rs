@@ -1,4 +1,4 @@
-//! Joining a cluster through shuckle, heartbeats and the map.
+//! Tests of joining a cluster through shuckle, of heartbeats and of the cluster map.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -15,24 +15,25 @@ use eggs_proto::{ClusterId, RegistryError, ServiceError, pb};
 use tonic::{Request, Response, Status};
 
 const CLUSTER: ClusterId = ClusterId([9; 16]);
-/// Ends a test that hangs.
+/// Timeout after which a hanging test fails.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Counts registrations and shows the count as a group's term in the map.
+/// A fake shuckle that counts registrations and reports the count as a group's term in the map.
 #[derive(Clone)]
 struct Fake {
     cluster: ClusterId,
     secret: Secret,
     registrations: Arc<AtomicU32>,
-    /// Requests that it refused because it does not lead.
+    /// Number of requests that the fake rejected because it is not the leader.
     refusals: Arc<AtomicU32>,
-    /// The address of the leader, or `None` if there is none. A fake with another address refuses requests.
+    /// The address of the leader, or `None` if there is no leader. The fake rejects requests unless this is
+    /// its own address.
     leader: Arc<Mutex<Option<String>>>,
     address: String,
     /// The addresses of the shuckles in the map.
     stores: Arc<Mutex<Vec<String>>>,
     is_closed: Arc<AtomicBool>,
-    /// How long each reply is held back.
+    /// How long each reply is delayed.
     delay: Arc<Mutex<Duration>>,
 }
 
@@ -90,7 +91,7 @@ impl RegistryService for Fake {
             _ if !self.secret.matches(&header.secret) => Answer::Error(RegistryError::Unauthorized.into()),
             _ if let Some(refusal) = self.not_leader() => Answer::Error(refusal),
             Some(Op::Map(_)) => Answer::Map(self.map()),
-            // It is busy at first, and the daemon must try again soon.
+            // Reply "busy" to the first two registrations, which the daemon must retry quickly.
             _ if self.registrations.fetch_add(1, Ordering::SeqCst) < 2 => {
                 Answer::Error(RegistryError::Busy.into())
             }
@@ -154,7 +155,7 @@ async fn a_daemon_joins_a_shuckle_that_comes_up_later() {
                 .await
         })
     };
-    // Time for a few failed tries. The test holds with any number of them.
+    // Allow time for a few failed attempts. The test is valid for any number of attempts.
     tokio::time::sleep(Duration::from_millis(120)).await;
     assert!(!joining.is_finished());
     let (_, fake) = start(reserved, &stop).await;
@@ -184,7 +185,8 @@ async fn a_daemon_hears_that_its_cluster_is_closed() {
     registry.map(false).await.unwrap();
     assert!(!secret.gate().is_closed());
     fake.is_closed.store(true, Ordering::SeqCst);
-    // Any registry would answer this. Only one that has accepted the secret is believed.
+    // Any registry would answer a request without keys. The daemon trusts only a registry that has accepted
+    // the secret.
     registry.map(false).await.unwrap();
     assert!(!secret.gate().is_closed());
     registry.map(true).await.unwrap();
@@ -250,7 +252,7 @@ async fn a_registry_of_another_cluster_is_never_taken_for_the_leader() {
     let registry = Registry::join(&list, Some(fake.secret.clone()), Some(CLUSTER), &stop).await.unwrap();
     assert_eq!(registry.cluster(), CLUSTER);
 
-    // The members elect a leader. Until then, only the foreign registry could be taken for one.
+    // Simulate an election. Until it ends, only the foreign registry could be mistaken for the leader.
     fake.leads(None);
     let beating = CancellationToken::new();
     let heartbeats = {
@@ -296,7 +298,8 @@ async fn hints_lead_to_whoever_leads_and_the_map_tells_of_more() {
         fake.registrations.store(2, Ordering::SeqCst);
         fake.leads(Some(&b));
     }
-    // The client knows only one address. The refusal leads it to the leader, and the map to the third shuckle.
+    // The client knows only one address. It learns the leader from the rejection, and the third shuckle from
+    // the map.
     let registry = Registry::join(&first, Some(a.secret.clone()), None, &stop).await.unwrap();
     assert_eq!(registry.replicas(), 3);
     registry.map(false).await.unwrap();
@@ -304,8 +307,8 @@ async fn hints_lead_to_whoever_leads_and_the_map_tells_of_more() {
     registry.call(report()).await.unwrap();
     assert_eq!([&a, &b, &c].map(|fake| fake.registrations.load(Ordering::SeqCst)), [2, 2, 3]);
 
-    // The client does not loop between two shuckles that name each other as leader, nor wait for a leader that does not
-    // exist.
+    // The client does not loop between two shuckles that name each other as leader, nor wait for a leader
+    // that does not exist.
     a.leads(Some(&b));
     b.leads(Some(&a));
     c.leads(None);
@@ -318,7 +321,7 @@ async fn hints_lead_to_whoever_leads_and_the_map_tells_of_more() {
     b.leads(Some(&b));
     assert!(matches!(electing.await.unwrap(), Ok(Answer::Registered(_))));
 
-    // A list with an address where nothing answers.
+    // Joining also works if the list contains an address where nothing listens.
     let list = [&["127.0.0.1:1".to_owned()][..], &all].concat();
     let registry = Registry::join(&list, Some(a.secret.clone()), None, &stop).await.unwrap();
     registry.map(false).await.unwrap();
@@ -352,7 +355,7 @@ async fn heartbeats_go_on_while_nobody_leads() {
 async fn a_stop_does_not_wait_for_silent_replicas() {
     let stop = CancellationToken::new();
     let (mut list, fake) = start_anywhere(&stop).await;
-    // They accept connections and never answer.
+    // Add listeners that accept connections but never reply.
     let mut silent = Vec::new();
     for _ in 0..8 {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -366,7 +369,7 @@ async fn a_stop_does_not_wait_for_silent_replicas() {
         let ending = ending.clone();
         tokio::spawn(async move { registry.heartbeat(|| async { report() }, || {}, ending).await })
     };
-    // The round has reached the first of them.
+    // Wait until the request has reached the first unresponsive listener.
     let _connection = silent[0].accept().await.unwrap();
     ending.cancel();
     tokio::time::timeout(PATIENCE, beating).await.unwrap().unwrap().unwrap();
@@ -381,7 +384,7 @@ async fn a_slow_leader_gets_one_request_and_time_to_reply() {
     let (address, fake) = start_anywhere(&stop).await;
     fake.registrations.store(2, Ordering::SeqCst);
     let registry = Registry::join(&address, Some(fake.secret.clone()), None, &stop).await.unwrap();
-    // This is longer than the delay after which other replicas are asked.
+    // This delay exceeds the hedge delay, after which other replicas are tried.
     *fake.delay.lock().unwrap() = Duration::from_millis(1500);
     registry.call(report()).await.unwrap();
     assert_eq!(fake.registrations.load(Ordering::SeqCst), 3);

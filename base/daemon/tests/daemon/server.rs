@@ -1,4 +1,4 @@
-//! The port under hostile clients, and when it is closed.
+//! Tests of the server port with hostile clients and during shutdown.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr};
@@ -16,7 +16,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 
-/// Ends a test that hangs.
+/// Timeout after which a hanging test fails.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 struct Running {
@@ -25,7 +25,7 @@ struct Running {
     served: JoinHandle<()>,
 }
 
-/// Sends back what it receives, to the end.
+/// A stream protocol that echoes its input until end of stream.
 struct Echo;
 
 impl Streams for Echo {
@@ -60,7 +60,7 @@ async fn start(router: Router) -> Running {
     Running { address, stop, served }
 }
 
-/// Sends bytes, and with `end` the end of the stream.
+/// Connects and sends `bytes`. If `end` is true, also shuts down the write side.
 fn send(address: SocketAddr, bytes: &[u8], end: bool) -> std::net::TcpStream {
     let mut stream = std::net::TcpStream::connect(address).unwrap();
     stream.set_read_timeout(Some(PATIENCE)).unwrap();
@@ -71,7 +71,7 @@ fn send(address: SocketAddr, bytes: &[u8], end: bool) -> std::net::TcpStream {
     stream
 }
 
-/// As [`send`]. Returns what it receives until the connection ends.
+/// Like [`send`], but returns all bytes received until the connection closes.
 fn exchange(address: SocketAddr, bytes: &[u8], end: bool) -> Vec<u8> {
     let mut answer = Vec::new();
     let _ = send(address, bytes, end).read_to_end(&mut answer);
@@ -83,7 +83,8 @@ fn page(address: SocketAddr, path: &str) -> String {
     String::from_utf8(exchange(address, request.as_bytes(), false)).unwrap()
 }
 
-/// Random bytes by splitmix64. They need no quality, only a seed.
+/// Generates pseudo-random bytes with splitmix64. The bytes only need to be reproducible from the seed, not
+/// of high quality.
 fn noise(seed: u64, length: usize) -> Vec<u8> {
     let mut state = seed;
     (0..length)
@@ -112,11 +113,12 @@ async fn hostile_bytes_hurt_nobody_else() {
             [&b"GET / HTTP/1.1\r\n"[..], &b"a: b\r\n".repeat(100_000)].concat(),
             b"POST / HTTP/1.1\r\ncontent-length: 99999999999999999999\r\n\r\n".to_vec(),
             b"POST / HTTP/1.1\r\ntransfer-encoding: chunked\r\n\r\nffffffffffffffffff\r\n".to_vec(),
-            // A SETTINGS frame that claims 16 MiB, a HEADERS frame on stream 0, a DATA frame from nowhere.
+            // A SETTINGS frame that claims 16 MiB, a HEADERS frame on stream 0, and a DATA frame on a stream
+            // that was never opened.
             [PREFACE, &[0xff, 0xff, 0xff, 4, 0, 0, 0, 0, 0]].concat(),
             [PREFACE, &[0, 0, 0, 4, 0, 0, 0, 0, 0], &[0, 0, 1, 1, 4, 0, 0, 0, 0, 0]].concat(),
             [PREFACE, &[0, 0, 0, 4, 0, 0, 0, 0, 0], &[0, 0, 1, 0, 0, 0, 0, 0, 7, 0]].concat(),
-            // TLS: the beginning of a record, one that is too long, a hello that claims 16 MiB.
+            // Bad TLS input: a truncated record, a record that is too long, and a hello that claims 16 MiB.
             vec![0x16],
             [&[0x16, 3, 1, 0xff, 0xff][..], &vec![1; 1 << 17]].concat(),
             [&[0x16, 3, 1, 0x40, 0, 1, 0xff, 0xff, 0xff][..], &vec![0; 1 << 20]].concat(),
@@ -151,7 +153,7 @@ async fn hostile_bytes_hurt_nobody_else() {
     running.served.await.unwrap();
 }
 
-/// Hedged reads cancel requests like this.
+/// Hedged reads cancel many requests right after sending them, as this test does.
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_that_are_called_off_at_once_do_not_end_the_connection() {
     const HEADERS: u8 = 1;
@@ -162,7 +164,7 @@ async fn requests_that_are_called_off_at_once_do_not_end_the_connection() {
         let length = (payload.len() as u32).to_be_bytes();
         [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
     };
-    // GET http://x/, and the end of the request.
+    // Encodes `GET http://x/` as a complete request.
     let request = |stream| frame(HEADERS, 5, stream, &[0x82, 0x86, 0x84, 0x41, 1, b'x']);
     let running = start(Router::new().route("/", get(|| async { "page" }))).await;
     let mut bytes = [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &frame(SETTINGS, 0, 0, &[])].concat();
@@ -213,7 +215,7 @@ async fn the_first_bytes_tell_who_a_connection_is_for() {
     let (slow, whole, cut, page) = all.await.unwrap();
     assert_eq!((&slow[..], &whole[..], &cut[..]), (&b"testechomore"[..], &b"testechoes"[..], &b""[..]));
     assert!(page.ends_with("page"), "{page}");
-    // A client that sends only this beginning must not delay the stop.
+    // A client that sends only part of the magic must not delay the shutdown.
     let _silent = std::net::TcpStream::connect(address).unwrap().write_all(b"test");
     running.stop.cancel();
     running.served.await.unwrap();
@@ -240,7 +242,7 @@ async fn inside_tls_the_agreed_protocol_tells_it() {
     running.served.await.unwrap();
 }
 
-/// It takes as long as the port waits for a client.
+/// This test runs for as long as the port's timeout for a new client.
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_that_stop_in_or_after_the_handshake_are_dropped() {
     let running = start(Router::new()).await;
@@ -285,7 +287,8 @@ async fn stopping_lets_requests_finish_and_refuses_new_ones() {
     while std::net::TcpStream::connect(address).is_ok() {
         tokio::task::yield_now().await;
     }
-    // The server closes the idle connection first. At the end of its patience it would cut the request off, too.
+    // Wait for the server to close the idle connection. If it did so only at the drain timeout, it would cut
+    // off the request too.
     drop(tokio::task::spawn_blocking(move || idle.read_to_end(&mut Vec::new())).await.unwrap());
     assert!(!running.served.is_finished());
     go.send(true).unwrap();

@@ -1,4 +1,5 @@
-//! One request on its way through the replicas of a group, until there is an answer or no time left (CL-10 to CL-12, CL-18, CL-35).
+//! Sends one request to the replicas of a group until it is answered or its time runs out (CL-10 to CL-12,
+//! CL-18, CL-35).
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -14,74 +15,80 @@ use crate::leaders::{Leaders, Target};
 use crate::retry::Backoff;
 use crate::search::{Next, Said, Search};
 
-/// Replicas that an error names.
+/// Maximum number of replicas that an error names.
 const NAMED_MAX: usize = 9;
-/// A request that was not answered for this long is worth a word more than the answer to the one before.
+/// If a replica has been unresponsive for this long, an error reports that instead of the replica's previous
+/// reply.
 const LONG_SILENCE: Duration = Duration::from_secs(1);
 
-/// What [`ask`] needs of the process that asks.
+/// The environment that [`ask`] needs from the calling process.
 pub trait Link {
-    /// Ends after a pause.
+    /// A future that completes after a pause.
     type Sleep: Future<Output = ()>;
 
-    /// The time, by a clock that runs evenly.
+    /// Returns the current time of a monotonic clock.
     fn now(&self) -> Duration;
     fn sleep(&self, pause: Duration) -> Self::Sleep;
-    /// Any random number. Every request draws some, also if it needs no pause, so this must be cheap.
+    /// Returns a random number. Every request draws some, even if it needs no pause, so this must be cheap.
     fn entropy(&self) -> u64;
-    /// Lends what is known of the replicas. It is given back before anything is waited for.
+    /// Calls `look` with the cached information about the replicas. The access is never held across an await.
     fn leaders<R>(&self, look: impl FnOnce(&mut Leaders) -> R) -> R;
     /// Tries in the background to reach an address, and calls [`Leaders::reached`] if that succeeds.
     fn probe(&self, address: Arc<str>);
 }
 
-/// Which replicas are asked, and for how long.
+/// Specifies which replicas a request is sent to, and for how long.
 #[derive(Debug, Clone, Copy)]
 pub struct Question {
     pub target: Target,
     pub manner: Strategy,
-    /// Then the request is given up, by the clock of the [`Link`].
+    /// The deadline at which the request is abandoned, on the clock of the [`Link`].
     pub until: Duration,
-    /// After an [`Outcome::Overloaded`], the request has this long again. Zero makes `until` a hard deadline.
+    /// The time that the request is granted again after each [`Outcome::Overloaded`]. Zero makes `until` a
+    /// hard deadline.
     pub renewal: Duration,
 }
 
-/// How the replicas are asked. Only the first strategy asks a replica while another one is silent: with the others, each
-/// attempt needs a limit of its own.
+/// How the replicas are tried. Only `Hedged` tries another replica while an attempt is still pending, so with
+/// the other strategies each attempt needs its own timeout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Strategy {
-    /// Until there is an answer. While a replica is silent for this long, another one is asked too.
+    /// Keeps trying until there is an answer. Whenever a replica has not replied for this duration, another
+    /// replica is tried concurrently.
     Hedged(Duration),
-    /// Until there is an answer, with pauses when all replicas were asked: the first, and the longest.
+    /// Tries one replica at a time until there is an answer, pausing after each round. The fields are the
+    /// first pause and the longest pause.
     OneByOne(Duration, Duration),
-    /// Each replica once. The caller knows better whether to ask again, and what.
+    /// Tries each replica once, and leaves it to the caller whether and what to retry.
     Once,
 }
 
-/// The result of one attempt. Everything but an answer has words for people.
+/// The result of one attempt. Every variant that is not a final answer carries a human-readable description.
 #[derive(Debug)]
 pub enum Outcome<T> {
-    /// The answer. If the leader was asked for, this replica is the leader, and gets the next request first.
+    /// The answer. If the request targeted the leader, this replica is the leader and is tried first for the
+    /// next request.
     Done(T),
-    /// The answer of this store, to which the replica has passed the request on.
+    /// The answer from the given store, to which the replica forwarded the request.
     Passed(T, StoreId),
-    /// An answer that any replica may give, so it does not show which one leads.
+    /// An answer that any replica may give, so it does not reveal which replica is the leader.
     Refused(T),
-    /// This replica refuses all requests, for example because it belongs to another cluster by now. The others are asked, too. It is
-    /// the answer if they all refuse like this.
+    /// This replica rejects all requests, for example because it now belongs to another cluster. The other
+    /// replicas are tried too, and this becomes the answer only if they all reject the request in this way.
     Hopeless(T, String),
-    /// It does not lead, and names the leader if it knows it.
+    /// The replica is not the leader. Holds the leader's address if the replica knows it.
     Elsewhere(Option<String>, String),
-    /// It leads, but cannot answer now.
+    /// The replica is the leader, but cannot answer now.
     Later(String),
-    /// It leads and makes progress, but other bulk writes are ahead.
+    /// The replica is the leader and is making progress, but other bulk writes are queued ahead of this
+    /// request.
     Overloaded(String),
-    /// It could not be reached.
+    /// The replica could not be reached.
     Gone(String),
 }
 
 impl<T> Outcome<T> {
-    /// The same, with another kind of answer.
+    /// Transforms the answer, if there is any, with `change`.
     pub fn map<U>(self, change: impl FnOnce(T) -> U) -> Outcome<U> {
         match self {
             Outcome::Done(answer) => Outcome::Done(change(answer)),
@@ -95,7 +102,7 @@ impl<T> Outcome<T> {
         }
     }
 
-    /// The same, from the store that the header of the reply names, if it names one.
+    /// Turns `Done` into `Passed` if the reply header names a store to which the request was forwarded.
     #[must_use]
     pub fn by(self, header: Option<pb::ReplyHeader>) -> Outcome<T> {
         match (self, header.map_or(0, |header| header.passed_to)) {
@@ -104,7 +111,7 @@ impl<T> Outcome<T> {
         }
     }
 
-    /// What the refusal of a whole request means. `Err` if it is the answer.
+    /// Classifies an error that rejects a whole request. Returns `Err` if the error is the final answer.
     pub fn of_refusal<E: ServiceError>(error: pb::Error) -> Result<Outcome<T>, pb::Error> {
         let words = shortened(&error.message);
         match E::from_code(error.code).map(ServiceError::retry) {
@@ -123,15 +130,16 @@ impl<T> Outcome<T> {
 /// There was no answer in time.
 #[derive(Debug)]
 pub struct Unanswered {
-    /// What each replica that was asked has said last.
+    /// The last response of each replica that was tried.
     pub said: BTreeMap<Arc<str>, String>,
-    /// The replica whose words say most.
+    /// The replica with the most informative response.
     worst: Option<Arc<str>>,
 }
 
 impl Unanswered {
-    /// The words that say most, and whose they are: those of the first replica that could not be reached, which is probably the
-    /// leader, or else those of the last one. `None`: there was no replica to ask.
+    /// Returns the most informative response, prefixed with the replica's address. It comes from the first
+    /// unreachable replica, which is probably the leader, or else from the last replica. Returns `None` if
+    /// there was no replica to try.
     pub fn why(&self) -> Option<String> {
         let worst = self.worst.as_ref().and_then(|address| self.said.get_key_value(address));
         let (address, words) = worst.or_else(|| self.said.first_key_value())?;
@@ -139,11 +147,12 @@ impl Unanswered {
     }
 }
 
-/// Sends a request to one replica after another. `attempt` sends it once, every time with the same session and sequence
-/// (CL-10), and with its second argument as `pass_on` in the header. While a replica is silent, its attempt goes on beside the others,
-/// and the first answer counts. `renew` is called when all replicas were asked in vain, because the cluster map may be old.
+/// Sends a request to one replica after another. `attempt` sends it once, always with the same session and
+/// sequence (CL-10), and with its second argument as `pass_on` in the header. An attempt on an unresponsive
+/// replica continues concurrently with later attempts, and the first answer wins. `renew` is called after all
+/// replicas were tried without success, because the cluster map may be stale.
 ///
-/// All attempts are polled whenever this future is, so it also works with a waker that does nothing.
+/// All attempts are polled whenever this future is polled, so it also works with a no-op waker.
 pub fn ask<T, L: Link, F: Future<Output = Outcome<T>>>(
     link: &L,
     question: Question,
@@ -154,8 +163,8 @@ pub fn ask<T, L: Link, F: Future<Output = Outcome<T>>>(
     ask_until_refused(link, question, retry_until, renew, attempt)
 }
 
-/// Like [`ask`], but from `retry_until` on, the request fails as soon as a round has ended and no attempt is in flight. A slow replica
-/// still has time until [`Question::until`].
+/// Like [`ask`], but from `retry_until` on, the request fails as soon as a round has ended and no attempt is
+/// in flight. A slow replica still has time until [`Question::until`].
 pub async fn ask_until_refused<T, L: Link, F: Future<Output = Outcome<T>>>(
     link: &L,
     question: Question,
@@ -165,7 +174,8 @@ pub async fn ask_until_refused<T, L: Link, F: Future<Output = Outcome<T>>>(
 ) -> Result<T, Unanswered> {
     let mut asking = Asking::new(question);
     let mut attempts: Vec<(Arc<str>, Pin<Box<F>>)> = Vec::new();
-    // The answer of the first replica of this round that refuses all requests, and whether all others do so, too.
+    // Track the answer of the first replica in this round that rejects all requests, and whether every other
+    // replica does the same.
     let mut refusal = None;
     let mut all_refuse = true;
     loop {
@@ -235,16 +245,17 @@ pub async fn ask_until_refused<T, L: Link, F: Future<Output = Outcome<T>>>(
     }
 }
 
-/// What [`ask`] decides. It does not depend on the kind of answer, so it is compiled once.
+/// The decision state of [`ask`]. It does not depend on the answer type, so it is compiled only once.
 #[derive(Debug)]
 struct Asking {
     question: Question,
     search: Search,
-    /// Replicas that do not lead should pass the request on. Silence is no reason for that: a leader that is slow would get each
-    /// request several times.
+    /// Whether followers are asked to forward the request. An unresponsive leader is not a reason to set
+    /// this, because a slow leader would then receive each request several times.
     passes_on: bool,
     said: BTreeMap<Arc<str>, String>,
-    /// The first replica that could not be reached, and true, or else the last one.
+    /// The first unreachable replica paired with `true`, or else the last replica that responded paired with
+    /// `false`.
     worst: Option<(Arc<str>, bool)>,
 }
 
@@ -267,12 +278,12 @@ impl Asking {
         self.search.next(&places, |address| leaders.is_trusted(address), now, entropy)
     }
 
-    /// How long to wait for one of the attempts.
+    /// Returns how long to wait for any of the attempts to finish.
     fn pause(&self, now: Duration) -> Duration {
         self.search.wake().min(self.question.until).saturating_sub(now)
     }
 
-    /// Takes in what a replica has said instead of an answer.
+    /// Records a response from a replica that is not the final answer.
     fn said(
         &mut self,
         leaders: &mut Leaders,
@@ -302,7 +313,8 @@ impl Asking {
 
     fn unanswered(mut self, now: Duration) -> Unanswered {
         for (address, waited) in self.search.silent(now) {
-            // What it said before says more, unless it has been silent for long since.
+            // The replica's earlier response is more informative, unless it has been unresponsive for a long
+            // time since.
             if waited >= LONG_SILENCE || !self.said.contains_key(address) {
                 note(&mut self.said, address, silent(waited));
             }
@@ -317,17 +329,17 @@ fn note(said: &mut BTreeMap<Arc<str>, String>, address: &Arc<str>, words: String
     }
 }
 
-/// The words for a replica that has not answered.
+/// Returns the description of a replica that has not replied for `waited`.
 pub fn silent(waited: Duration) -> String {
     format!("no answer for {:.1} s", waited.as_secs_f64())
 }
 
-/// A peer's words, cut to what fits a line.
+/// Strips control characters from a peer's message and truncates it to fit on one line.
 pub fn shortened(message: &str) -> String {
     message.chars().filter(|c| !c.is_control()).take(300).collect()
 }
 
-// The names of 0.2.0.
+// The name that `Strategy` had in 0.2.0.
 #[doc(hidden)]
 pub use self::Strategy as Manner;
 

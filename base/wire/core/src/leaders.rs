@@ -1,8 +1,9 @@
-//! Where the replicas of each group are, and which of them leads: what the cluster map says, and what the replicas themselves
-//! have said since.
+//! Where the replicas of each group are, and which of them leads: what the cluster map says, and what the
+//! replicas themselves have said since.
 //!
-//! An address that could not be reached is a *suspect* until it answers a request or a probe. If a leader is one, the other replicas are
-//! asked to pass requests on (CL-18). Probes run beside the requests, so no request pays for finding out that the fault is over.
+//! An address that could not be reached is a *suspect* until it answers a request or a probe. If a leader is
+//! one, the other replicas are asked to pass requests on (CL-18). Probes run beside the requests, so no
+//! request pays for finding out that the fault is over.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -17,13 +18,15 @@ use crate::search::Said;
 
 /// All groups: shards, coordinator, registry.
 const GROUPS: usize = GroupId::SHUCKLE.0 as usize + 1;
-/// What a leader itself has said counts for more than a map of this much later: the registry learns of leaders from their
-/// heartbeats.
+/// What a leader itself has said counts for more than a map of this much later: the registry learns of
+/// leaders from their heartbeats.
 const MAP_BEHIND: Duration = Duration::from_secs(3);
-/// The pause before each probe of a suspect. The port of a frozen process answers probes, so such a process is a suspect for this long.
+/// The pause before each probe of a suspect. The port of a frozen process answers probes, so such a process
+/// is a suspect for this long.
 pub const PROBE_INTERVAL: Duration = Duration::from_secs(2);
-/// Stores of the registry that are asked while the map does not say which of them are in its group, or while those are away. Every
-/// host may have one, but a group has five replicas at most, and one or two more while they are replaced.
+/// Stores of the registry that are asked while the map does not say which of them are in its group, or while
+/// those are away. Every host may have one, but a group has five replicas at most, and one or two more while
+/// they are replaced.
 const REGISTRIES_MAX: usize = 16;
 /// Addresses that are remembered as unreachable, and as relays.
 const REMEMBERED_MAX: usize = 4096;
@@ -152,7 +155,8 @@ impl Leaders {
         }
     }
 
-    /// Whether the leader of a group seems to be out of reach, so that other replicas should pass requests on.
+    /// Whether the leader of a group seems to be out of reach, so that other replicas should pass requests
+    /// on.
     pub(crate) fn needs_relay(&self, group: GroupId) -> bool {
         !self.suspects.is_empty() && self.leader(group).is_none_or(|leader| !self.is_trusted(leader))
     }
@@ -162,8 +166,9 @@ impl Leaders {
         let group = target.group();
         let mapped = self.groups.get(usize::from(group.0)).into_iter();
         let mapped = mapped.flat_map(|place| place.leader.iter().chain(&place.members));
-        // Only a member can lead the registry. The settings count all the same: the map may be old. If all members are away, it may be
-        // so old that others have replaced them, and any store of the registry can name those.
+        // Only a member can lead the registry. The settings count all the same: the map may be old. If all
+        // members are away, it may be so old that others have replaced them, and any store of the registry
+        // can name those.
         let are_away = !self.members(group).iter().any(|member| self.is_trusted(member));
         let others = if are_away { &self.registries[..] } else { &[][..] };
         let registries = self.given.iter().chain(others).filter(|_| group == GroupId::SHUCKLE);
@@ -179,7 +184,8 @@ impl Leaders {
             places[..=at].rotate_right(1);
         }
         if self.needs_relay(group) {
-            // The replica on the asker's own host is as cut off as the asker, so the last one that succeeded comes first.
+            // The replica on the asker's own host is as cut off as the asker, so the last one that succeeded
+            // comes first.
             places.sort_by_key(|address| Reverse(self.relays.get(address)));
         }
         places.sort_by_key(|address| !self.is_trusted(address));
@@ -220,7 +226,8 @@ impl Leaders {
     pub(crate) fn passed(&mut self, group: GroupId, relay: &Arc<str>, leader: StoreId, now: Duration) {
         self.reached(relay);
         remember(&mut self.relays, relay, now);
-        // Without a map, the next request asks the relay who leads: that may be another store than the suspect by now.
+        // Without a map, the next request asks the relay who leads: that may be another store than the
+        // suspect by now.
         let leader = self.stores.get(&leader.0).unwrap_or(relay).clone();
         self.learn(group, &leader, now);
     }

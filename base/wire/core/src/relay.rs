@@ -1,8 +1,9 @@
 //! What a replica does for an asker that does not reach the leader (CL-18).
 //!
-//! The replica first answers the request as it answers any other. So it checks version, cluster and caller, and answers by itself what
-//! any replica can answer. Only if that answer is "not the leader" does the request go on to the leader. The copy has the same session
-//! and sequence, so to the leader it is one more repetition (CL-10), and the replica keeps nothing that must survive.
+//! The replica first answers the request as it answers any other. So it checks version, cluster and caller,
+//! and answers by itself what any replica can answer. Only if that answer is "not the leader" does the
+//! request go on to the leader. The copy has the same session and sequence, so to the leader it is one more
+//! repetition (CL-10), and the replica keeps nothing that must survive.
 
 use eggs_proto::pb::{crossdir_reply, registry_reply, shard_reply};
 use eggs_proto::{CrossdirError, GroupId, RegistryError, ServiceError, ShardError, ShardId, StoreId, pb};
@@ -19,8 +20,8 @@ pub trait Request: Clone {
     fn needs_leader(reply: &Self::Reply) -> bool;
 }
 
-/// Returns the group whose leader should get the request, if the asker wants it passed on. The request loses that wish, so it takes one
-/// hop at most.
+/// Returns the group whose leader should get the request, if the asker wants it passed on. The request loses
+/// that wish, so it takes one hop at most.
 pub fn take_wish(request: &mut impl Request) -> Option<GroupId> {
     let is_wished = std::mem::take(&mut request.header()?.pass_on);
     request.group().filter(|_| is_wished)

@@ -10,8 +10,8 @@ use eggs_proto::{CrossdirError, RegistryError, ServiceError, ShardError, Time, p
 
 use crate::ask::{Outcome, shortened};
 
-/// Errors with smaller codes are about the sender or the host, in all services, so any replica may give them. The others are about what
-/// was asked for, and only the leader gives them.
+/// Errors with smaller codes are about the sender or the host, in all services, so any replica may give them.
+/// The others are about what was asked for, and only the leader gives them.
 const OF_THE_LEADER: u32 = 20;
 
 /// An answer, or a refusal that is one.
@@ -55,7 +55,8 @@ pub fn of_crossdir(
     Some(refusal.map(Err).by(reply.header))
 }
 
-/// Refusals are answers too, but not those of a replica that cannot know: another one may have a better answer.
+/// Refusals are answers too, but not those of a replica that cannot know: another one may have a better
+/// answer.
 pub fn of_registry(
     reply: pb::RegistryReply,
     clock: &mut ClientClock,
@@ -75,8 +76,8 @@ pub fn of_registry(
     Some(refusal.map(Err).by(reply.header))
 }
 
-/// What a shard says to a step of the coordinator. Only a replica that cannot know sends it elsewhere: the driver deals with all other
-/// refusals, and also with a shard that is busy.
+/// What a shard says to a step of the coordinator. Only a replica that cannot know sends it elsewhere: the
+/// driver deals with all other refusals, and also with a shard that is busy.
 pub fn of_step(answer: shard_reply::Result) -> Outcome<Answer<shard_reply::Result>> {
     let error = match answer {
         shard_reply::Result::Error(error) => error,
@@ -92,7 +93,8 @@ pub fn of_step(answer: shard_reply::Result) -> Outcome<Answer<shard_reply::Resul
     refusal.map(Err)
 }
 
-/// What a refusal of the registry means to a daemon. The daemon soon makes a new request, so it never waits for a replica that is busy.
+/// What a refusal of the registry means to a daemon. The daemon soon makes a new request, so it never waits
+/// for a replica that is busy.
 pub fn refused_by_registry(error: pb::Error) -> Outcome<pb::Error> {
     match RegistryError::from_code(error.code) {
         // Another replica may lead by now.

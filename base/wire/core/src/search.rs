@@ -15,8 +15,9 @@ use crate::retry::Backoff;
 /// At most this many addresses that the map does not name are asked in a round: hints may be newer than the
 /// map, and may lie.
 pub const STRANGERS_MAX: usize = 3;
-/// A replica that did not lead may have been elected since. A search that asks one by one asks it again if another one names it, at
-/// most this many times in a round: two that know nothing may name each other. Other searches soon begin a new round anyway.
+/// A replica that did not lead may have been elected since. A search that asks one by one asks it again if
+/// another one names it, at most this many times in a round: two that know nothing may name each other. Other
+/// searches soon begin a new round anyway.
 pub const NAMED_AGAIN_MAX: u32 = 4;
 /// After its patience with one that is silent, a search asks the others this many times in as long again: who
 /// leads may change any moment.
@@ -80,7 +81,8 @@ pub struct Search {
 }
 
 impl Search {
-    /// A silent place is waited for this long before another one is asked. There is a pause when all were asked.
+    /// A silent place is waited for this long before another one is asked. There is a pause when all were
+    /// asked.
     pub fn new(patience: Duration, backoff: Backoff) -> Search {
         Search {
             patience,

@@ -1,4 +1,4 @@
-//! Blocks go in, come out, are damaged and erased.
+//! Tests of writing, reading, damaging and erasing blocks.
 
 use super::*;
 
@@ -92,7 +92,7 @@ fn many_blocks_share_one_sync() {
         assert_eq!(&read(&store, *id).unwrap(), bytes);
         assert_eq!(&read(&crashed, *id).unwrap(), bytes);
     }
-    // All are erased with one sync too.
+    // Erasing all blocks also takes only one sync.
     let before = store.counters.syncs.load(Ordering::Relaxed);
     let ids: Vec<_> = all.iter().map(|(id, _)| *id).collect();
     store.erase_many(&ids).into_iter().for_each(|result| result.unwrap());
@@ -130,7 +130,7 @@ fn a_repeated_write_mends_a_damaged_block() {
         let (id, bytes) = (block(1), contents(1, length));
         write(&store, block(2), b"before").unwrap();
         write(&store, id, &bytes).unwrap();
-        // Its bytes, its header, its checksums.
+        // Damage the block's data, its header and its checksums in turn.
         let damages: [fn(Extent) -> u32; 3] =
             [|extent| extent.data_at + 77, |extent| extent.offset + 20, |extent| extent.sums_at()];
         for damage in damages {
@@ -166,7 +166,7 @@ fn every_damage_of_a_block_is_found() {
         segment.write_all_at(&byte, at).unwrap();
     }
     assert_eq!(read(&store, id).unwrap(), bytes);
-    // Only the page that is damaged cannot be read.
+    // Only the damaged page is unreadable.
     let (id, bytes) = (block(3), contents(3, 20_000));
     write(&store, id, &bytes).unwrap();
     let at = place(&store, id).extent().data_at + 5000;
@@ -177,7 +177,7 @@ fn every_damage_of_a_block_is_found() {
     assert_eq!(code(damaged.read_at(8191, 1)), Some(BlockError::Corrupt));
     assert_eq!(damaged.read_at(8192, 20_000 - 8192).unwrap(), bytes[8192..]);
     assert_eq!(code(damaged.check(20_000, crc32fast::hash(&bytes))), Some(BlockError::Corrupt));
-    // Another block's bytes in the place of these are not taken for them.
+    // Another block's record at this block's location is not mistaken for this block.
     let other = place(&store, block(2)).extent();
     let mut record = vec![0; other.bytes() as usize];
     segment.read_exact_at(&mut record, other.offset.into()).unwrap();

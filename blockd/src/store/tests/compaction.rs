@@ -1,4 +1,4 @@
-//! Segments that are mostly dead give their room back, and nothing is lost on the way.
+//! Tests that compaction frees the space of mostly dead segments without losing data.
 
 use super::*;
 
@@ -12,7 +12,7 @@ fn segments(folder: &Path) -> usize {
     fs::read_dir(folder.join("segments")).unwrap().count()
 }
 
-/// A disk with some sealed segments of small and large blocks.
+/// Returns a disk with several sealed segments of small and large blocks.
 fn filled() -> (TempDir, Arc<Store>, Blocks) {
     let folder = closed_disk();
     let store = open_small(folder.path());
@@ -136,7 +136,7 @@ fn a_crash_in_mid_compaction_loses_nothing_and_revives_nothing() {
         .map(|(number, _)| number)
         .collect();
     for (n, victim) in victims.into_iter().enumerate() {
-        // Stopped after some batches, or not at all.
+        // Interrupt every other compaction after a few batches.
         let calls = std::cell::Cell::new(0);
         let stop = || {
             calls.set(calls.get() + 1);

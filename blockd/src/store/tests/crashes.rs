@@ -1,4 +1,4 @@
-//! What a crash, a power cut, a lost journal or a failing disk leaves.
+//! Tests of recovery after a crash, a power failure, a lost journal or disk errors.
 
 use super::*;
 
@@ -19,7 +19,7 @@ fn without_a_journal_the_segments_tell_everything() {
         |path| fs::remove_file(path).unwrap(),
         |path| fs::write(path, b"").unwrap(),
         |path| fs::write(path, vec![7; 1000]).unwrap(),
-        // An entry in the middle.
+        // Corrupt an entry in the middle of the journal.
         |path| fs::File::options().write(true).open(path).unwrap().write_all_at(b"?", 100).unwrap(),
     ];
     for damage in damages {
@@ -27,7 +27,7 @@ fn without_a_journal_the_segments_tell_everything() {
         let store = open(folder.path());
         holds_still(&store, &all);
         drop(store);
-        // It was written anew.
+        // The journal was rewritten.
         let bytes = fs::read(journal(folder.path())).unwrap();
         assert_eq!(bytes.len(), 32 * (1 + all.len()));
         holds_still(&open(folder.path()), &all);
@@ -43,7 +43,8 @@ fn a_torn_end_of_the_journal_loses_nothing() {
     let length = fs::metadata(journal(folder.path())).unwrap().len();
     for cut in [0, 31, 32, 33, 100, 160, length - 33, length - 1] {
         let copy = copied(folder.path());
-        // What was not made durable: here even the erasure, whose header says it too.
+        // Truncate the journal as if its end had not been durable. This even drops the erasure, which the
+        // record's header also records.
         fs::File::options().write(true).open(journal(copy.path())).unwrap().set_len(cut).unwrap();
         holds_still(&open(copy.path()), &all);
     }
@@ -59,7 +60,7 @@ fn what_was_not_durable_is_whole_or_not_there() {
     let late: Vec<_> = late.map(|(n, length)| (block(100 + n as u64), contents(9, length))).collect();
     write_all(&store, &late);
     let lies: Vec<_> = late.iter().map(|(id, _)| place(&store, *id)).collect();
-    // Of the late ones any pages may be missing, and the journal does not know them.
+    // Any page of the late blocks may be missing, and the journal has no entries for them.
     for torn in 0..late.len() {
         for part in 0..3 {
             let copy = copied(folder.path());
@@ -76,7 +77,7 @@ fn what_was_not_durable_is_whole_or_not_there() {
             expected.remove(kept.len() + torn);
             let store = open(copy.path());
             holds_still(&store, &expected);
-            // And it can be written again.
+            // The torn block can be written again.
             write(&store, late[torn].0, &late[torn].1).unwrap();
             drop(store);
             fs::remove_file(journal(copy.path())).unwrap();
@@ -109,7 +110,8 @@ fn what_is_arriving_when_it_stops_is_gone_and_hides_nothing() {
     }
 }
 
-/// Without compaction: a copy of many files is not of one instant, and a block that moves may be in neither.
+/// Runs without compaction, because copying many files is not atomic, and the copy could miss a moving block
+/// at both of its locations.
 #[test]
 fn a_disk_copied_at_any_moment_holds_all_that_was_proved() {
     let folder = closed_disk();
@@ -164,7 +166,7 @@ fn a_failed_sync_is_not_believed_again() {
         let id = block(length as u64 + 1);
         assert_eq!(code(write(&store, id, &contents(2, length))), Some(BlockError::Io));
         assert_eq!(code(store.read(id)), Some(BlockError::UnknownBlock));
-        // The next one goes elsewhere.
+        // The next write goes to another segment.
         write(&store, id, &contents(2, length)).unwrap();
         assert_ne!(place(&store, id).segment, place(&store, first).segment);
         assert_eq!(read(&store, first).unwrap(), contents(1, length));
@@ -213,7 +215,7 @@ fn places_that_cannot_be_read_cost_only_their_blocks() {
     assert_eq!(code(read(&store, block(1))), Some(BlockError::Io));
     assert_eq!(read(&store, block(1)).unwrap(), bytes);
     drop(store);
-    // A disk of which nothing can be read does not open as an empty one.
+    // A completely unreadable disk must not open as an empty disk.
     fs::remove_file(journal(folder.path())).unwrap();
     let (options, _) = faulty(eio(u32::MAX));
     let refused = Store::open(folder.path(), CLUSTER, options);
@@ -231,7 +233,7 @@ fn a_segment_that_is_gone_takes_only_its_blocks_along() {
     fs::remove_file(folder.path().join("segments").join(segment_name(lies.segment))).unwrap();
     let store = open(folder.path());
     assert_eq!(listed(&store), [block(1)]);
-    // Its number is not used again.
+    // The missing segment's number is not reused.
     write(&store, block(2), &contents(1, 300_000)).unwrap();
     assert!(place(&store, block(2)).segment > lies.segment);
 }
@@ -251,7 +253,7 @@ fn rotten_headers_cost_nothing_while_the_journal_knows_their_blocks() {
         for (id, bytes) in &all {
             let block = store.read(*id).unwrap();
             assert_eq!(block.read_at(0, block.size()).unwrap(), bytes);
-            // A scrub sees it.
+            // A scrub detects the damaged header.
             assert_eq!(code(block.verify()), Some(BlockError::Corrupt));
         }
     }

@@ -1,4 +1,4 @@
-//! Folders that are disks, or are not, or not any more.
+//! Tests with directories that are disks, are not disks, or stop being disks.
 
 use super::*;
 
@@ -9,7 +9,7 @@ fn only_empty_folders_are_formatted() {
     assert_eq!(inspect(&path).unwrap(), Contents::Absent);
     fs::create_dir_all(path.join("lost+found")).unwrap();
     fs::create_dir(path.join("backup")).unwrap();
-    // As an interrupted formatting leaves it.
+    // Simulate the remains of an interrupted format.
     fs::create_dir(path.join("segments")).unwrap();
     fs::write(path.join("identity.new"), b"half").unwrap();
     assert_eq!(inspect(&path).unwrap(), Contents::Empty);
@@ -17,7 +17,7 @@ fn only_empty_folders_are_formatted() {
     format(&path, &identity()).unwrap();
     assert_eq!(inspect(&path).unwrap(), Contents::Disk(identity()));
 
-    // A disk is not formatted again, nor is a folder with anything in it.
+    // Neither an existing disk nor a non-empty directory is formatted.
     assert!(matches!(format(&path, &identity()).unwrap_err().problem, OpenProblem::NotEmpty));
     for file in ["mine.txt", "segments/x", "journal", "backup/manifest-000000000001"] {
         let other = folder.path().join("other");
@@ -46,7 +46,7 @@ fn what_is_not_our_disk_is_refused_untouched() {
     newer[8] = 5;
     fs::write(&file, &newer).unwrap();
     assert!(matches!(problem(folder.path()), OpenProblem::Identity(IdentityError::Newer { found: 5 })));
-    // As it was with a file per block.
+    // Version 2 is the old format with one file per block.
     newer[8] = 2;
     fs::write(&file, &newer).unwrap();
     assert!(matches!(problem(folder.path()), OpenProblem::Identity(IdentityError::Older { found: 2 })));

@@ -1,4 +1,4 @@
-//! Disks that are full or read-only.
+//! Tests of disks that are full or read-only.
 
 use super::*;
 
@@ -16,16 +16,16 @@ fn a_full_disk_refuses_and_stays_clean() {
         }
     };
     assert_eq!(refused, BlockError::NoSpace);
-    // 8 MiB less the reserve of 2 MiB, and the journal.
+    // The usable space is 8 MiB, minus the reserve of 2 MiB and the journal.
     assert!((4..=5).contains(&written), "{written}");
-    // Room is promised to what is arriving.
+    // Space is reserved for a block that is still arriving.
     store.erase(block(0)).unwrap();
     let arriving = begin(&store, block(100), &bytes);
     assert_eq!(code(store.begin(admission(block(101), &bytes))), Some(BlockError::NoSpace));
     drop(arriving);
     write(&store, block(101), &bytes).unwrap();
 
-    // Somebody else fills the file system while a block arrives: it has its room already.
+    // Another program fills the file system while a block arrives. The block's space is already allocated.
     store.erase(block(1)).unwrap();
     let mut arriving = begin(&store, block(102), &bytes);
     let hog = tmpfs.0.path().join("lost+found");
@@ -35,7 +35,7 @@ fn a_full_disk_refuses_and_stays_clean() {
     arriving.append(&bytes.clone().into()).unwrap();
     arriving.finish().unwrap();
     assert_eq!(read(&store, block(2)).unwrap(), bytes);
-    // Blocks can be erased although there is no room at all.
+    // Blocks can be erased even with no free space at all.
     store.erase(block(2)).unwrap();
     fs::remove_file(&hog).unwrap();
     write(&store, block(103), &bytes).unwrap();
@@ -55,7 +55,7 @@ fn a_disk_that_fills_in_spite_of_its_reserve_leaves_nothing_behind() {
         for on in [Doing::Write, Doing::Allocate] {
             faults.set(vec![fault(on, ".seg", Some(Errno::NOSPC), 1)]);
             let result = code(write(&store, block(2), &bytes));
-            // Small blocks do not take their room beforehand.
+            // Small blocks do not allocate their space in advance, so their write may succeed.
             if result.is_some() {
                 assert_eq!(result, Some(BlockError::NoSpace));
                 assert_eq!(listed(&store), [block(1)]);
@@ -77,7 +77,7 @@ fn a_disk_mounted_read_only_has_no_room_but_reads() {
     format(tmpfs.0.path(), &identity()).unwrap();
     let store = open(tmpfs.0.path());
     write(&store, block(1), b"kept").unwrap();
-    // The kernel does not remount while somebody writes.
+    // The kernel cannot remount read-only while a file is open for writing.
     drop(store);
     let remount = |how| Command::new("mount").args(["-o", how]).arg(tmpfs.0.path()).status();
     assert!(remount("remount,ro").unwrap().success());

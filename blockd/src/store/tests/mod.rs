@@ -1,4 +1,4 @@
-//! The store on real files.
+//! Tests of the store on real files.
 
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -38,7 +38,7 @@ fn disk() -> (TempDir, Arc<Store>) {
     (folder, store)
 }
 
-/// A disk that was opened once, so it has a journal.
+/// Returns a disk that was opened once, so that it has a journal.
 fn closed_disk() -> TempDir {
     disk().0
 }
@@ -50,7 +50,7 @@ fn open(path: &Path) -> Arc<Store> {
 fn open_with(path: &Path, options: Options) -> Arc<Store> {
     for _ in 0..1000 {
         match Store::open(path, CLUSTER, options.clone()) {
-            // A child that another test is just starting has all our locks for a moment.
+            // A child process that another test is spawning briefly inherits all our locks.
             Err(error) if matches!(error.problem, OpenProblem::InUse) => {
                 std::thread::sleep(Duration::from_millis(5));
             }
@@ -60,7 +60,7 @@ fn open_with(path: &Path, options: Options) -> Arc<Store> {
     panic!("{} stays in use", path.display());
 }
 
-/// With segments of 1 MiB.
+/// Opens a disk with 1 MiB segments.
 fn open_small(path: &Path) -> Arc<Store> {
     open_with(path, Options { segment_bytes: Some(1 << 20), ..Options::default() })
 }
@@ -69,7 +69,7 @@ fn fault(on: Doing, file: &'static str, error: Option<Errno>, times: u32) -> Fau
     Fault { on, file, delay: Duration::ZERO, error, times }
 }
 
-/// Options for a disk that begins with these faults.
+/// Returns the options for a disk that starts with the given faults, and a handle for changing the faults.
 fn faulty(first: Vec<Fault>) -> (Options, Arc<Faults>) {
     let faults = Arc::new(Faults::default());
     faults.set(first);
@@ -140,7 +140,7 @@ fn code<T>(result: Result<T, StoreError>) -> Option<BlockError> {
     result.err().map(|error| error.code())
 }
 
-/// The segment a block lies in, to be damaged.
+/// Opens the segment file that contains a block, so that the test can damage it.
 fn segment_of(folder: &Path, place: Location) -> fs::File {
     let path = folder.join("segments").join(segment_name(place.segment));
     fs::File::options().read(true).write(true).open(path).unwrap()
@@ -160,7 +160,7 @@ fn wanted(id: BlockId, bytes: &[u8]) -> Wanted {
     Wanted { admission: admission(id, bytes), data: Bytes::copy_from_slice(bytes) }
 }
 
-/// Everything a disk has, as a crash leaves it: nothing was closed.
+/// Copies a disk without closing it, which simulates the state after a crash.
 fn copied(folder: &Path) -> TempDir {
     let copy = tempfile::tempdir().unwrap();
     let segments = copy.path().join("segments");
@@ -170,7 +170,7 @@ fn copied(folder: &Path) -> TempDir {
     }
     for entry in fs::read_dir(folder.join("segments")).unwrap() {
         let entry = entry.unwrap();
-        // Removed in between, as it may be.
+        // The segment may have been removed since the listing.
         let _ = fs::copy(entry.path(), segments.join(entry.file_name()));
     }
     copy
@@ -192,7 +192,7 @@ fn blocks(lengths: &[usize]) -> Vec<(BlockId, Vec<u8>)> {
 
 const LENGTHS: [usize; 9] = [1, 999, 4096, 4097, 65_535, 65_536, 300_000, 262_144, 1_500_000];
 
-/// A small file system of its own, for root only.
+/// A small, dedicated tmpfs. Mounting it requires root.
 struct Tmpfs(TempDir);
 
 impl Tmpfs {

@@ -1,5 +1,5 @@
-//! What the next opening makes of what a stop left: no good copy is given up for a worse one, and nothing before
-//! what takes its place is durable.
+//! Tests of recovery when a disk is reopened. A good copy of a block is never discarded for a worse one, and
+//! nothing is discarded before its replacement is durable.
 
 use super::incoming::Streamed;
 use super::*;
@@ -8,7 +8,7 @@ fn try_open(path: &Path, faults: Vec<Fault>) -> Result<Arc<Store>, OpenError> {
     Store::open(path, CLUSTER, Options { segment_bytes: Some(1 << 20), ..faulty(faults).0 })
 }
 
-/// A disk with the journal it had at some time before.
+/// Copies a disk, and replaces its journal with an earlier version.
 fn copied_with(folder: &Path, journal: &[u8]) -> TempDir {
     let copy = copied(folder);
     fs::write(copy.path().join("journal"), journal).unwrap();
@@ -19,8 +19,8 @@ fn journal(folder: &Path) -> Vec<u8> {
     fs::read(folder.join("journal")).unwrap()
 }
 
-/// A large block as a crash finds it after it was moved: marked where it lay, and the journal does not know of its
-/// copy. And where it lay.
+/// Returns a disk that crashed after a large block was moved: the original is marked as erased, and the
+/// journal has no entry for the copy. Also returns the disk's blocks and the moved block's original location.
 fn moved() -> (TempDir, Vec<(BlockId, Vec<u8>)>, Location) {
     let folder = closed_disk();
     let store = open_small(folder.path());
@@ -73,7 +73,8 @@ fn only_blocks_that_are_really_lost_reset_the_counter() {
     let counter_at_opening = |folder: &Path| open_small(folder).counter().unwrap().at_opening;
     let (folder, all, old_place) = moved();
     fs::write(folder.path().join("counter"), eggs_blockd_core::counter::encode(7)).unwrap();
-    // A power cut has kept the removal of the compacted segment, and has lost the journal's entries about the copies.
+    // Simulate a power failure that persisted the removal of the compacted segment, but lost the journal
+    // entries for the copies.
     fs::remove_file(segment_path(folder.path(), old_place.segment)).unwrap();
     assert_eq!(counter_at_opening(folder.path()), 7);
 
@@ -126,14 +127,14 @@ fn an_opening_that_stops_half_way_tells_the_old_journal_nothing() {
     let folder = closed_disk();
     let store = open_small(folder.path());
     let known = journal(folder.path());
-    // More than half of a segment, so that the opening seals it.
+    // Fill more than half a segment, so that opening the disk seals it.
     let all = blocks(&[200_000, 200_000, 200_000, 700_000]);
     write_all(&store, &all);
     let copy = copied_with(folder.path(), &known);
     let refused = try_open(copy.path(), vec![fault(Doing::Write, "journal.new", Some(Errno::IO), 1)]);
     assert!(refused.unwrap_err().problem.is_loss());
     assert!(journal(copy.path()) == known);
-    // The segments are sealed now, the journal knows nothing of it.
+    // The segments are now sealed, but the journal does not record that.
     holds_still(&open_small(copy.path()), &all);
 }
 
@@ -146,7 +147,7 @@ fn a_read_that_fails_while_a_disk_opens_erases_nothing() {
     let mut opened = 0;
     for reads in 0.. {
         let copy = copied_with(folder.path(), &known);
-        // The first ones go well.
+        // The first `reads` reads succeed.
         let fine = fault(Doing::Read, ".seg", None, reads);
         let (options, faults) = faulty(vec![fine, fault(Doing::Read, ".seg", Some(Errno::IO), 1)]);
         let result = Store::open(copy.path(), CLUSTER, options);
@@ -185,7 +186,7 @@ fn a_journal_without_a_durable_name_is_written_again() {
     write(&store, all[0].0, &all[0].1).unwrap();
     faults.set(vec![fault(Doing::Sync, "the directory", Some(Errno::IO), 1)]);
     assert_eq!(code(store.rewrite_journal()), Some(BlockError::Io));
-    // Nothing is proved by a file that has no name.
+    // A journal without a durable name cannot prove an erasure.
     assert_eq!(code(store.erase(all[0].0)), Some(BlockError::Io));
     write(&store, all[1].0, &all[1].1).unwrap();
     store.maintain(&|| false).unwrap();
@@ -208,7 +209,7 @@ fn a_journal_is_rewritten_in_spite_of_a_failed_segment() {
     store.erase(all[0].0).unwrap();
     for _ in 0..2 {
         store.rewrite_journal().unwrap();
-        // A power cut, and the header had never become durable.
+        // Simulate a power failure in which the header's erasure mark never became durable.
         let copy = copied(folder.path());
         segment_of(copy.path(), lay).write_all_at(&header, lay.offset.into()).unwrap();
         holds_still(&open(copy.path()), &all[1..2]);

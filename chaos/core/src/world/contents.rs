@@ -24,7 +24,8 @@ impl World {
         if self.stays_behind(call, &change, &answer, "attributes") { seen } else { truth }
     }
 
-    /// The bytes that the client reads when it asks for `size` from `offset` on. The backing has `truth` there.
+    /// The bytes that the client reads when it asks for `size` from `offset` on. The backing has `truth`
+    /// there.
     pub fn read(
         &mut self,
         call: &Call<'_>,
@@ -66,7 +67,8 @@ impl World {
         self.may_be_missed(call) && size <= self.former_bytes_max as u64
     }
 
-    /// Notes that a call has changed attributes or contents of its file. Without `overwritten`, all clients see the change at once.
+    /// Notes that a call has changed attributes or contents of its file. Without `overwritten`, all clients
+    /// see the change at once.
     pub fn file_changed(&mut self, call: &Call<'_>, former: Attributes, overwritten: Option<Overwritten>) {
         if !self.may_be_missed(call) {
             return;
@@ -85,7 +87,8 @@ impl World {
         }
     }
 
-    /// The file or directory of the call was opened. Close-to-open: the client asks the server whether it has changed.
+    /// The file or directory of the call was opened. Close-to-open: the client asks the server whether it has
+    /// changed.
     pub fn opened(&mut self, call: &Call<'_>, truth: &Attributes) {
         let preset = self.preset(call);
         if preset.is_nfs() && preset != Preset::NfsNocto {
@@ -97,7 +100,8 @@ impl World {
         self.behind(call, truth);
     }
 
-    /// The client sends what it has written to the server, as NFS does at a close, an fsync, and around locks.
+    /// The client sends what it has written to the server, as NFS does at a close, an fsync, and around
+    /// locks.
     pub fn flush(&mut self, call: &Call<'_>) {
         if self.knobs(call.client).preset.is_nfs() {
             self.past.of((call.file, Part::File)).flush(call.client, call.now);
@@ -153,7 +157,8 @@ impl World {
         self.clients.len() > 1 && (is_watched || !self.write_delay(call).is_zero())
     }
 
-    /// Looks at the file of the call. Returns the first change that the client has not seen, and the attributes before it.
+    /// Looks at the file of the call. Returns the first change that the client has not seen, and the
+    /// attributes before it.
     fn behind(&mut self, call: &Call<'_>, truth: &Attributes) -> Option<(Change, Attributes)> {
         let knobs = self.knobs(call.client);
         let subject = (call.file, Part::File);

@@ -69,7 +69,8 @@ impl World {
             .then_some(injected)
     }
 
-    /// Whether the error of this call is held back until its file is closed or synced. NFS writes in the background.
+    /// Whether the error of this call is held back until its file is closed or synced. NFS writes in the
+    /// background.
     pub fn defers_error(&mut self, call: &Call<'_>) -> bool {
         let text = "succeeds, and its error comes at the next close or fsync".to_owned();
         call.op == Op::Write
@@ -100,7 +101,8 @@ impl World {
         is_nfs && self.explain(call, "gone", file.0, text)
     }
 
-    /// The client drops all names that lead to former files: any part of the path may be one. Returns whether it had any.
+    /// The client drops all names that lead to former files: any part of the path may be one. Returns whether
+    /// it had any.
     fn drop_former_names(&mut self, call: &Call<'_>) -> bool {
         let mut had_any = false;
         for history in self.past.all() {
@@ -115,7 +117,8 @@ impl World {
         had_any
     }
 
-    /// The client takes a name from a file that it has open. Returns the name under which NFS keeps the file until it is closed.
+    /// The client takes a name from a file that it has open. Returns the name under which NFS keeps the file
+    /// until it is closed.
     pub fn silly_name(&mut self, call: &Call<'_>, file: FileId, truth: &Attributes) -> Option<String> {
         let name = format!(".nfs{:016x}{:08x}", file.0, call.client.0);
         let text = format!("the file is open, and stays as {name} until it is closed");

@@ -31,7 +31,8 @@ impl World {
             (_, None) => ("found", "removed it", "name"),
             _ => ("the former file", "replaced it", "name"),
         };
-        // Linux's client asks the server before it refuses a `mkdir` or `O_EXCL`. FUSE does not say what a look-up is for.
+        // Linux's client asks the server before it refuses a `mkdir` or `O_EXCL`. FUSE does not say what a
+        // look-up is for.
         let must_ask = truth.is_none() && self.preset(call).is_nfs();
         let story = self.story(call, &subject, &change, did, cached);
         if !must_ask && self.explain(call, cached, change.file.0, format!("{answer}, but {story}")) {
@@ -84,8 +85,8 @@ impl World {
         self.past.of((directory, Part::Name(name.to_owned()))).catch_up(call.client);
     }
 
-    /// Notes the names that a call has changed. `relinked`: the files that have more or fewer names now, as they were before, and
-    /// whether they have any left.
+    /// Notes the names that a call has changed. `relinked`: the files that have more or fewer names now, as
+    /// they were before, and whether they have any left.
     pub fn names_changed(
         &mut self,
         call: &Call<'_>,

@@ -1,11 +1,11 @@
-//! Sums of products over GF(2^8), as fast as this processor can compute them.
+//! Sums of products over GF(2^8), using the fastest instructions that this processor has.
 //!
-//! The crate's own fast code for x86-64 is compiled for processors of 2013 and later, and ends the program on
-//! older ones. On aarch64 it runs everywhere (`Cargo.toml`).
+//! The Reed–Solomon crate's own fast code for x86-64 is compiled for processors from 2013 and later, and
+//! crashes on older ones. On aarch64 it runs everywhere (`Cargo.toml`).
 
 use reed_solomon_erasure::galois_8;
 
-/// Fills `sum` with the sum of the cells, each times its factor. All are as long as it.
+/// Fills `sum` with the sum of the cells, each multiplied by its factor. All cells must be as long as `sum`.
 pub(super) fn sum_of_products(factors: &[u8], cells: &[&[u8]], sum: &mut [u8]) {
     let done = vectors(factors, cells, sum);
     let rest = &mut sum[done..];
@@ -15,7 +15,7 @@ pub(super) fn sum_of_products(factors: &[u8], cells: &[&[u8]], sum: &mut [u8]) {
     }
 }
 
-/// Fills the front of `sum`, as far as the processor can do it at once. Answers how far.
+/// Fills as long a prefix of `sum` as possible with vector instructions, and returns its length.
 #[cfg(target_arch = "x86_64")]
 fn vectors(factors: &[u8], cells: &[&[u8]], sum: &mut [u8]) -> usize {
     if !std::arch::is_x86_feature_detected!("avx2") {
@@ -40,11 +40,12 @@ mod avx2 {
     use reed_solomon_erasure::galois_8::mul;
 
     const VECTOR: usize = 32;
-    /// So many vectors of the sum are kept in registers.
+    /// Number of vectors of the sum that are kept in registers.
     const VECTORS: usize = 4;
     const STEP: usize = VECTORS * VECTOR;
 
-    /// A product is that of the byte's lower half plus that of its upper half: two tables of 16 for each factor.
+    /// Computes each product as the product of the byte's lower nibble plus the product of its upper nibble,
+    /// using two tables of 16 entries for each factor.
     #[target_feature(enable = "avx2")]
     pub(super) fn sum_of_products(factors: &[u8], cells: &[&[u8]], sum: &mut [u8]) -> usize {
         let table = |factor, shift: u32| {
@@ -67,7 +68,7 @@ mod avx2 {
                 }
             }
             for (sum, into) in sums.into_iter().zip(step.as_chunks_mut::<VECTOR>().0) {
-                // SAFETY: it takes any address, and there is room for a vector.
+                // SAFETY: the store needs no alignment, and `into` is one vector long.
                 unsafe { _mm256_storeu_si256(into.as_mut_ptr().cast(), sum) };
             }
         }
@@ -77,7 +78,7 @@ mod avx2 {
     #[inline]
     #[target_feature(enable = "avx2")]
     fn load(bytes: &[u8; VECTOR]) -> __m256i {
-        // SAFETY: it takes any address, and there is a whole vector.
+        // SAFETY: the load needs no alignment, and `bytes` is one vector long.
         unsafe { _mm256_loadu_si256(bytes.as_ptr().cast()) }
     }
 }

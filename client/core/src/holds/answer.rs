@@ -51,7 +51,8 @@ impl Known {
         if rest.is_empty() { self.describe(walk, reply) } else { Some(reply) }
     }
 
-    /// Adds what a walk wants of the inode at which it ends. As a rule spans and pieces are left to the first read.
+    /// Adds what a walk wants of the inode at which it ends. As a rule spans and pieces are left to the first
+    /// read.
     fn describe(&self, walk: &pb::Walk, mut reply: pb::WalkReply) -> Option<pb::WalkReply> {
         let inode = InodeId(reply.inode);
         let attributes = self.attributes(inode)?;

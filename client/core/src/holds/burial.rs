@@ -1,5 +1,5 @@
-//! Where the contents of a queued file go if it cannot get its name: to the dead map of its directory, or else of
-//! a known one above it, the top of the client's tree, or the root (HO-7).
+//! Where the contents of a queued file go if it cannot get its name: to the dead map of its directory, or
+//! else of a known one above it, the top of the client's tree, or the root (HO-7).
 
 use std::collections::BTreeMap;
 

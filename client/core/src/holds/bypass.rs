@@ -1,7 +1,8 @@
 //! What a holder learns from the result of a write that went past its queue.
 //!
-//! While such a write is on its way, its names and the times of their directories are unknown. No other client
-//! can change them, so the result says what they are, unless this client has changed them again meanwhile.
+//! While such a write is on its way, its names and the times of their directories are unknown. No other
+//! client can change them, so the result says what they are, unless this client has changed them again
+//! meanwhile.
 
 use std::time::Duration;
 

@@ -353,8 +353,8 @@ impl Holder {
         (last.sequence > self.awaited.max(self.sent)).then_some(last)
     }
 
-    /// git and mail servers move a file by a link and an unlink. If nothing has come between the two, the link
-    /// becomes a move, and the file needs no anchor. Returns the result of the unlink.
+    /// git and mail servers move a file by a link and an unlink. If nothing has come between the two, the
+    /// link becomes a move, and the file needs no anchor. Returns the result of the unlink.
     pub fn turn_link_into_move(&mut self, op: &Op, now: Now) -> Option<pb::WriteResult> {
         let Op::Unlink(unlink) = op else { return None };
         let Some(&Item { sequence, op: Op::HardLink(ref link), .. }) = self.unseen_link() else {

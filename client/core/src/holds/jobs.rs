@@ -1,4 +1,5 @@
-//! The requests that a holder makes by itself, and what their answers mean.
+//! Background requests that a holder (the owner of write delegations) sends, and the handling of their
+//! replies.
 
 use std::time::Duration;
 
@@ -14,23 +15,27 @@ use super::name_cache::{FILES_KNOWN_FOR, Listed};
 use super::{LIFETIME, Sequence, SharedState};
 use crate::lease::Tenure;
 
-/// How long a change that no request waits for gathers others.
+/// How long a change that no request is waiting for stays queued, so that it can be batched with later
+/// changes.
 const GATHERS_FOR: Duration = Duration::from_millis(20);
-/// The lease ends when nothing was changed or answered for this long.
+/// The holder ends its lease after this long without a change or a read served from memory.
 const IDLE_FOR: Duration = Duration::from_secs(2);
-/// Reads keep it no longer than this after the last change, since its renewals are logged.
+/// Reads keep the lease alive for at most this long after the last change, because every renewal is written
+/// to the shard's log.
 const READ_FOR: Duration = Duration::from_secs(20);
-/// Of one write. Few of its operations may take holds, since each lists a directory.
+/// Maximum number of operations in one write. At most `BATCH_HOLDS` of them may take holds, because each of
+/// those lists a directory.
 const BATCH_OPS: usize = 256;
 const BATCH_HOLDS: usize = 8;
-/// Contents that get their blocks together.
+/// Approximate limit on the bytes of file contents whose blocks are written in one job.
 const STORE_BYTES: usize = 8 << 20;
 const PAGE_ENTRIES: u32 = 1024;
-/// With more known names, the holder begins again.
+/// Maximum number of cached names. Above this limit, the holder retires and a new one starts with an empty
+/// cache.
 const NAMES_MAX: usize = 1 << 18;
 const AWAIT_MS: u32 = 4000;
 
-/// A holder runs one job of each kind at a time.
+/// The kind of a job. A holder runs at most one job of each kind at a time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Task {
     Lease,
@@ -40,24 +45,25 @@ pub(super) enum Task {
     Queue,
 }
 
-/// What a job is for.
+/// The purpose of a job, with the context that is needed to handle its result.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Purpose {
-    /// To take or renew the lease, which began then.
+    /// Takes or renews the lease. Holds the time at which the request was sent.
     Lease(Duration),
     End,
     Recalls,
-    /// With [`super::name_cache::Directory::since`].
+    /// Lists one page of a directory. The sequence is the directory's [`super::name_cache::Directory::since`]
+    /// at the time of the request.
     Page(InodeId, Sequence),
     Store {
         sequences: Vec<Sequence>,
         is_late: bool,
     },
-    /// The first items of the queue, this many.
+    /// Sends the given number of items from the front of the queue.
     Batch(usize),
-    /// The first item of the queue.
+    /// Replays the first item of the queue as an ordinary write.
     Late,
-    /// The contents of the first item go to a dead map on this shard.
+    /// Saves the contents of the first queued item in a dead map on the given shard.
     Burial(ShardId),
 }
 
@@ -73,10 +79,10 @@ impl Purpose {
     }
 }
 
-/// Goes back with the end of its job.
+/// Identifies a job. The caller passes it back together with the job's result.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JobId {
-    /// Where its request goes.
+    /// The shard to send the job's request to.
     pub shard: ShardId,
     pub(super) holder_shard: ShardId,
     holder: Sequence,
@@ -91,49 +97,51 @@ pub struct Job {
 
 #[derive(Debug)]
 pub enum Work {
-    /// Ends with [`Done::Written`].
+    /// Sends a write. Completes with [`Done::Written`].
     Write(pb::Write, Patience),
-    /// Ends with [`Done::Read`].
+    /// Sends a read. Completes with [`Done::Read`].
     Read(shard_request::Op),
-    /// Ends with [`Done::Stored`].
+    /// Writes the blocks of files. Completes with [`Done::Stored`].
     Store(Unstored),
 }
 
-/// How long a write is repeated without an answer, always with the same session and sequence.
+/// How long an unanswered write is retried. Retries always use the same session and sequence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Patience {
-    /// For a third of [`LIFETIME`].
+    /// Retry for a third of [`LIFETIME`].
     Short,
     Usual,
-    /// Programs were told that it is done.
+    /// Retry forever, because the write has already been acknowledged to programs.
     Endless,
 }
 
-/// Files to begin and to write the blocks of, without giving them names.
+/// Files that need to be created and have their blocks written, without being linked into a directory yet.
 #[derive(Debug)]
 pub struct Unstored {
     pub files: Vec<pb::PutSmall>,
     pub policies: pb::Policies,
-    /// For the write that begins them.
+    /// The token for the write that creates the files.
     pub token: u64,
     pub queue: Option<pb::Queue>,
-    /// A lack of space is tried again for some seconds, since disks may be restarting.
+    /// Whether to retry for a few seconds when there is no free space, since disks may be restarting.
     pub waits_for_space: bool,
 }
 
 #[derive(Debug)]
 pub enum Done {
-    /// One for each operation.
+    /// One result for each operation of the write.
     Written(Vec<pb::WriteResult>),
-    /// The reply, or a refusal.
+    /// The shard's reply to the read, which may be an error.
     Read(Box<shard_reply::Result>),
-    /// For each file, the operation that publishes it, or its error. `None`: it may work later.
+    /// For each file, the operation that publishes it, or its error. `Err(None)` means that a later attempt
+    /// may succeed.
     Stored(Vec<Result<pb::LinkEden, Option<pb::Error>>>),
     Unanswered,
 }
 
 impl Done {
-    /// Whether the same job may follow, so that the shell should wait a moment before it reports this.
+    /// Returns whether the same job may be retried, in which case the I/O layer should wait briefly before it
+    /// reports this result.
     pub fn asks_for_a_pause(&self) -> bool {
         match self {
             Done::Written(results) => results.first().is_some_and(is_busy),
@@ -144,7 +152,8 @@ impl Done {
     }
 }
 
-/// Another client holds the directory, or a transaction has locked the name.
+/// Returns whether a write was rejected because another client holds the directory or a transaction has
+/// locked the name.
 pub(super) fn is_busy(result: &pb::WriteResult) -> bool {
     let code = refusal(result).and_then(|error| ShardError::from_code(error.code));
     matches!(code, Some(ShardError::Busy | ShardError::Locked))
@@ -192,7 +201,8 @@ impl Holder {
         jobs
     }
 
-    /// When [`Holder::jobs`] has something to do next, unless a job ends before. It may be in the past.
+    /// Returns when [`Holder::jobs`] next has work to do, unless a job completes first. The time may be in
+    /// the past.
     pub fn due_at(&self) -> Option<Duration> {
         let is_free = |task| !self.running.contains(&task);
         let Some((_, tenure)) = self.lease else { return is_free(Task::Lease).then_some(Duration::ZERO) };
@@ -263,14 +273,14 @@ impl Holder {
         Some((Purpose::Page(inode, directory.since), Work::Read(shard_request::Op::List(list))))
     }
 
-    /// Contents that need blocks. Without the lease, each waits for its turn, because its directory must
-    /// exist.
+    /// Returns the queued items whose contents still need blocks. Without the lease, only the first item is
+    /// considered, because a file's directory must exist first.
     fn to_store(&self) -> impl Iterator<Item = &Item> {
         let ahead = if matches!(self.phase, Phase::Late(_)) { 1 } else { 4 * BATCH_OPS };
         self.queue.iter().take(ahead).filter(|item| is_unstored(item))
     }
 
-    /// The next contents that need blocks, as far as they have the same policies.
+    /// Returns a job that writes blocks for the next run of queued files that share the same policies.
     fn store(&self, lease: u64, now: Duration) -> Option<(Purpose, Work)> {
         let mut unstored = self.to_store().peekable();
         let policies = unstored.peek().filter(|first| self.is_due(first, now))?.change()?.unstored.clone()?;
@@ -300,7 +310,8 @@ impl Holder {
         let mut queued = Vec::new();
         let mut holds = 0;
         let mut patience = Patience::Usual;
-        // A new link at the end may still become a move.
+        // Hold back a recent hard link at the end of the queue, because an unlink may still turn it into a
+        // move.
         let link =
             self.unseen_link().filter(|link| self.queue.len() > 1 && now < link.queued_at + GATHERS_FOR);
         let count = BATCH_OPS.min(self.queue.len() - usize::from(link.is_some()));
@@ -355,7 +366,7 @@ impl Holder {
                 self.on_queue_reply(results, now, shared);
             }
             (Purpose::Late | Purpose::Burial(_), done) => self.on_replay_reply(done, shared),
-            // Without recalls, others would wait for ever.
+            // If this holder cannot receive recalls, other clients would wait forever.
             (Purpose::Recalls, _) => self.retire(),
             (Purpose::Store { .. } | Purpose::Batch(_), _) => self.go_late(),
         }
@@ -369,9 +380,9 @@ impl Holder {
             (Some(Written::Lease(reply)), None) => {
                 self.lease = Some((reply.lease, Tenure::new(LIFETIME, sent, Time(reply.ends_at))));
             }
-            // Nothing was predicted yet.
+            // The lease was never granted, so nothing has been predicted yet.
             (_, None) => (self.phase, shared.paused_until) = (Phase::Over, now + HOLD_PAUSE),
-            // A release is overdue. The lease goes on if that is sent in time (HO-6).
+            // The release of a hold is overdue. The lease continues if the release is sent in time (HO-6).
             _ if result.is_some_and(is_busy) => {}
             (Some(_), Some(_)) => self.go_late(),
             (None, Some(_)) => {}
@@ -418,7 +429,8 @@ impl Holder {
         }
     }
 
-    /// The shard has stopped at the first refusal (HO-2), so what follows that stays in the queue.
+    /// Handles the results of a batch. The shard stops at the first rejected operation (HO-2), so the later
+    /// items stay in the queue.
     fn on_queue_reply(&mut self, results: Vec<pb::WriteResult>, now: Duration, shared: &mut SharedState) {
         for result in results {
             if self.drop_outdated(&result, shared) {

@@ -1,7 +1,8 @@
-//! What a holder knows of its directories, with all that it has queued.
+//! A holder's cache of the directories that it holds, including the effects of all queued changes.
 //!
-//! Only the holder changes a held directory, and each of its changes leaves an entry here. So a page or a
-//! look-up may be of any time since the grant: it only adds names that have no entry.
+//! Only the holder changes a held directory, and each of its changes leaves an entry in this cache. A listing
+//! page or a lookup may therefore date from any time since the hold was granted: it only adds names that have
+//! no entry.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -13,16 +14,20 @@ use eggs_proto::{InodeId, ServiceError, ShardError, names, pb};
 
 use super::{Place, Sequence, SharedState};
 
-/// A page is asked for with the first name that is not known, and then with each of this many. It costs about
-/// as much as they do.
+/// Number of cache misses per listing page. A page is requested on the first miss and then once per this many
+/// misses, because a page costs about as much as that many lookups.
 const MISSES_FOR_A_PAGE: u32 = 16;
-/// Of a larger directory, the other names are looked up one by one.
+/// Maximum number of names to cache from listings and lookups of one directory. Further names are looked up
+/// one by one.
 const LISTED_MAX: usize = 1 << 16;
-/// Where a hold does not cover files, their attributes are only kept for the calls that follow a change.
+/// How long file attributes are cached if holds do not cover files. They are then only kept for the calls
+/// that follow a change.
 pub(super) const FILES_KNOWN_FOR: Duration = Duration::from_secs(1);
-/// Where it does, they are kept up to this number, which is some 15 MiB. Then the older ones are dropped.
+/// Maximum number of cached file attributes (about 15 MiB) if holds cover files. Above this limit, older
+/// entries are dropped.
 const FILES_MAX: usize = 1 << 15;
-/// Inline files whose contents are kept, so that `echo >>` and a compiler's next step need no request.
+/// Number of inline files whose contents are cached, so that `echo >>` and a compiler's next step need no
+/// request.
 const RECENT_MAX: usize = 64;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,7 +35,7 @@ pub(super) enum Name {
     Present {
         target: InodeId,
         created_at: u64,
-        /// `None`: not known, since only listings say it.
+        /// Whether the file is a placeholder, or `None` if that is unknown. Only listings report it.
         is_placeholder: Option<bool>,
     },
     Absent,
@@ -39,7 +44,8 @@ pub(super) enum Name {
 
 impl Name {
     fn of(entry: &pb::Entry) -> Name {
-        // Only the shard knows whether an object lock forbids a change, and answers from memory have no state of a version.
+        // Treat entries with version state as unknown. Only the shard knows whether an object lock forbids a
+        // change, and replies served from memory carry no version state.
         match entry.locked_by {
             0 if entry.version.is_none() => Name::Present {
                 target: InodeId(entry.target),
@@ -50,7 +56,7 @@ impl Name {
         }
     }
 
-    /// What it leads to, unless that is a hard link.
+    /// Returns the inode that the name points to, unless it is a hard link.
     pub fn plain(self) -> Option<InodeId> {
         match self {
             Name::Present { target, .. } if !target.is_link() => Some(target),
@@ -59,10 +65,11 @@ impl Name {
     }
 }
 
-/// Up to where a name without an entry is absent.
+/// How much of a directory has been listed. Within the listed range, a name without a cache entry does not
+/// exist.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Listed {
-    /// The hold is not granted yet.
+    /// The hold has not been granted yet.
     Nothing,
     Until(Bytes),
     All,
@@ -70,13 +77,13 @@ pub(super) enum Listed {
 
 #[derive(Debug)]
 pub(super) struct Directory {
-    /// Each with its last change.
+    /// The cached names, each with the sequence of its last change.
     pub names: BTreeMap<Bytes, (Name, Sequence)>,
     pub listed: Listed,
-    /// When it was asked for, and then when it was granted.
+    /// The sequence at which the hold was requested or, once it is granted, at which it was granted.
     pub since: Sequence,
     pub policies: pb::Policies,
-    /// They do not change while it is held.
+    /// The areas that the directory belongs to. They do not change while the directory is held.
     pub areas: Vec<u64>,
     misses: u32,
 }
@@ -116,11 +123,11 @@ impl Directory {
 #[derive(Debug, Default)]
 pub(super) struct Inode {
     pub attributes: Option<pb::Attributes>,
-    /// The queued change that has made it, and its last change.
+    /// Sequence of the queued change that created the inode. `changed` is the sequence of its last change.
     pub made: Sequence,
     pub changed: Sequence,
     pub changed_at: Duration,
-    /// This client has made it, so no other version continues it.
+    /// Whether this client created the inode, in which case no other version continues it.
     pub is_own: bool,
 }
 
@@ -129,14 +136,15 @@ pub(super) struct Known {
     pub directories: BTreeMap<InodeId, Directory>,
     pub inodes: BTreeMap<InodeId, Inode>,
     pub wanted_pages: BTreeSet<InodeId>,
-    /// The contents of the last inline files.
+    /// Contents of the most recently written inline files.
     pub recent: VecDeque<(InodeId, Bytes)>,
-    /// The last change of a file that has no entry in `inodes`. What was asked before it may be out of date.
+    /// Sequence of the last change to a file that has no entry in `inodes`. Replies to earlier requests may
+    /// be stale.
     unrecorded: Sequence,
 }
 
 impl Known {
-    /// What a valid name leads to.
+    /// Looks up `name` in the cache of directory `inode`. An invalid name is always unknown.
     pub fn name(&mut self, inode: u64, name: &Bytes) -> Name {
         let Some(directory) = self.directories.get_mut(&InodeId(inode)) else { return Name::Unknown };
         let found = if names::validate(name).is_ok() { directory.name(name).0 } else { Name::Unknown };
@@ -157,7 +165,7 @@ impl Known {
         self.inodes.get(&inode).map_or_else(Sequence::default, |inode| inode.changed)
     }
 
-    /// Those of a held directory.
+    /// Returns the areas of a held directory.
     pub fn areas(&self, directory: u64) -> Vec<u64> {
         self.directories.get(&InodeId(directory)).map(|held| held.areas.clone()).unwrap_or_default()
     }
@@ -167,8 +175,8 @@ impl Known {
         self.recent.push_front((file, contents.clone()));
     }
 
-    /// Takes in the reply to a read of the present that was `asked` then, and replaces attributes that are
-    /// known better.
+    /// Caches the reply to a read of the current state that was sent at sequence `asked`. Attributes in the
+    /// reply are replaced where the cached ones are more recent.
     pub fn learn(&mut self, op: &Op, asked: Sequence, reply: &mut Reply, shared: &SharedState) {
         match (op, reply) {
             (Op::Stat(pb::Stat { at: 0, .. }), Reply::Stat(reply)) => {
@@ -183,7 +191,8 @@ impl Known {
             }
             (Op::Walk(walk), Reply::Walk(reply)) if walk.at == 0 => {
                 self.merge(&mut reply.attributes, asked, shared);
-                // What the outcome of a transaction has decided is not in the directory yet.
+                // Skip replies that depend on the outcome of a transaction, which has not been applied to the
+                // directory yet.
                 let is_plain =
                     walk.moved.is_empty() && walk.not_moved.is_empty() && walk.exchanged.is_empty();
                 if is_plain && let [name] = &walk.components[..] {
@@ -207,7 +216,8 @@ impl Known {
         self.learn_entry(place, found, reply.attributes.as_ref(), asked, shared);
     }
 
-    /// Takes in what a name of a held directory led to, if nothing has changed it since it was asked for.
+    /// Caches the result of looking up a name in a held directory, unless the name has changed since the
+    /// request was sent.
     fn learn_entry(
         &mut self,
         place: Place,
@@ -226,7 +236,7 @@ impl Known {
         let is_same = known.plain().is_some() && known.plain() == found.plain();
         let knows_less = is_same && matches!(known, Name::Present { is_placeholder: None, .. });
         if known == Name::Unknown || knows_less {
-            // A read that was asked for earlier may still be answered, so the name keeps its last change.
+            // The reply to an earlier read may still arrive, so keep the sequence of the name's last change.
             directory.names.insert(place.1, (found, changed));
         } else if !is_same {
             return;
@@ -239,7 +249,8 @@ impl Known {
         }
     }
 
-    /// Takes in the attributes of a file in a held directory, if nothing has changed them since they were asked for.
+    /// Caches the attributes of a file in a held directory, unless they have changed since the request was
+    /// sent.
     pub fn learn_file(&mut self, found: &pb::Attributes, asked: Sequence, shared: &SharedState) {
         let inode = InodeId(found.inode);
         let is_current =
@@ -249,14 +260,14 @@ impl Known {
         }
     }
 
-    /// Known attributes win. Those of a held directory are learned, if nothing has changed it since it was
-    /// asked for.
+    /// Reconciles the attributes in a reply with the cache. Cached attributes take precedence. Otherwise, the
+    /// attributes of a held directory are cached, unless it has changed since the request was sent.
     pub fn merge(&mut self, found: &mut Option<pb::Attributes>, asked: Sequence, shared: &SharedState) {
         let Some(found) = found else { return };
         let inode = InodeId(found.inode);
         let Some(directory) = self.directories.get(&inode).filter(|it| it.listed != Listed::Nothing) else {
             if let Some(attributes) = self.attributes(inode) {
-                // The janitor and readers change these without a recall.
+                // The janitor and readers change these fields without recalling the hold.
                 let pb::Attributes { held_until, in_use_until, written_until, own_size, .. } = *found;
                 *found = pb::Attributes {
                     held_until,
@@ -280,7 +291,7 @@ impl Known {
         }
     }
 
-    /// A write that is not queued may change this name.
+    /// Invalidates a name, because a write that bypasses the queue may change it.
     pub fn forget(&mut self, (inode, name): &Place, sequence: Sequence) {
         let directory = self.directories.get_mut(inode).filter(|_| !name.is_empty());
         let before =
@@ -301,7 +312,7 @@ impl Known {
         }
     }
 
-    /// Others may change the directory and its files from now on.
+    /// Drops a directory and its files from the cache, because other clients may change them from now on.
     pub fn release(&mut self, inode: InodeId) {
         let names =
             self.directories.remove(&inode).into_iter().flat_map(|directory| directory.names.into_values());
@@ -316,8 +327,8 @@ impl Known {
         self.inodes.remove(&inode);
     }
 
-    /// Drops files whose changes have all left the queue, unless a hold covers them and there is room. `front`: the
-    /// first sequence of the queue.
+    /// Evicts files that have no queued changes, unless a hold covers them and the cache is not full. `front`
+    /// is the sequence of the first queued item.
     pub fn prune(&mut self, front: Option<Sequence>, covers_files: bool, now: Duration) {
         let keeps_files = covers_files && self.inodes.len() <= FILES_MAX;
         self.inodes.retain(|inode, known| {
@@ -342,7 +353,8 @@ impl Known {
 mod tests {
     use super::*;
 
-    /// A queued move of it would be answered at once, and refused by the shard later.
+    /// Otherwise a queued move of the locked name would be acknowledged immediately and rejected by the shard
+    /// later.
     #[test]
     fn a_holder_does_not_know_a_name_with_an_object_lock() {
         let plain = pb::Entry { name: "plain".into(), target: 7, ..Default::default() };

@@ -1,8 +1,7 @@
-//! The result that the shard will give a change, and what the change does to the names and attributes that
-//! are known.
+//! Predicts the shard's result for a change, and applies the change to the cached names and attributes.
 //!
-//! Only plain changes that succeed are predicted. Everything else is left to the shard, so its rules are not
-//! repeated here.
+//! Only simple changes that succeed are predicted. Everything else is left to the shard, so that its rules
+//! are not duplicated here.
 
 use std::time::Duration;
 
@@ -18,21 +17,21 @@ use crate::crc::{self, Crc};
 
 const PERMISSIONS: u32 = 0o7777;
 
-/// What a new inode is. Each kind has ids of its own, because ids must be used in rising order.
+/// The kind of a new inode. Each kind has its own reserved ids, because ids must be used in increasing order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     Inline,
-    /// It gets its id before it gets its name.
+    /// A file with blocks, which uses its id before it gets its name.
     WithBlocks,
     Directory,
     Symlink,
 }
 
-/// One change that is being predicted.
+/// Context for predicting one change.
 pub(super) struct Predictor<'a> {
     pub known: &'a mut Known,
     pub sequence: Sequence,
-    /// In the cluster's time.
+    /// Time of the change on the cluster's clock.
     pub at: u64,
     pub now: Duration,
     pub has_blocks: bool,
@@ -42,13 +41,13 @@ pub(super) struct Predictor<'a> {
 
 pub(super) struct Prediction {
     pub result: Written,
-    /// The inode that the change makes, or else the one that it changes.
+    /// The inode that the change creates or, if it creates none, the inode that it modifies.
     pub inode: InodeId,
-    /// The condition for applying it late, if the operation has no field for that.
+    /// The precondition for replaying the change late, if the operation has no field of its own for that.
     pub unchanged: Option<pb::Unchanged>,
 }
 
-/// A file that gets its first name.
+/// A file that is being linked into a directory for the first time.
 struct NewFile<'a> {
     directory: u64,
     name: &'a Bytes,
@@ -63,7 +62,7 @@ struct NewFile<'a> {
 }
 
 impl NewFile<'_> {
-    /// Without its CRC.
+    /// Describes the file that `op` creates, leaving the CRC at 0.
     fn of(op: &pb::PutSmall) -> NewFile<'_> {
         NewFile {
             directory: op.directory,
@@ -80,7 +79,7 @@ impl NewFile<'_> {
     }
 }
 
-/// What a file has from the version that it replaces.
+/// The attributes that a file inherits from the version that it replaces.
 #[derive(Clone, Copy)]
 struct Line {
     replaced: InodeId,
@@ -89,7 +88,8 @@ struct Line {
 }
 
 impl Predictor<'_> {
-    /// `None`: nothing has changed. The operation may get a condition, for when it is applied late.
+    /// Predicts the result of `op` and updates the cache. Returns `None` and changes nothing if `op` cannot
+    /// be predicted. May add a precondition to `op`, in case it is replayed late.
     pub fn of(&mut self, op: &mut Op) -> Option<Prediction> {
         match op {
             Op::PutSmall(op) => self.put(op),
@@ -137,13 +137,14 @@ impl Predictor<'_> {
         if kind == Kind::Inline && !op.bytes.is_empty() {
             self.known.keep_contents(inode, &op.bytes);
         }
-        // A file that is made late keeps the mtime that was shown.
+        // Fix the mtime in the operation, so that a late replay keeps the mtime that programs have already
+        // seen.
         op.attributes = Some(pb::NewAttributes { mtime: given.mtime.or(Some(self.at)), ..given });
         Some(prediction)
     }
 
-    /// The attributes that a version with pieces gets, except for its id and the time of its write. Such a version is not queued,
-    /// because only the shard knows whether its lenders are still there.
+    /// Predicts the attributes of a version that consists of pieces, except for its id and the time of its
+    /// write. Such a version is not queued, because only the shard knows whether its lenders still exist.
     pub fn version_with_pieces(&mut self, op: &pb::PutSmall) -> Option<pb::Attributes> {
         let pieces = op.pieces.as_ref().filter(|pieces| pieces.hole_bytes == 0)?;
         let sum = crc::join(pieces.pieces.iter().map(|piece| Crc::new(piece.crc, piece.size)));
@@ -154,7 +155,8 @@ impl Predictor<'_> {
         Some(pb::Attributes { own_size: Some(op.bytes.len() as u64), ..attributes })
     }
 
-    /// Only a file of reserved places brings its attributes.
+    /// Predicts the linking of an eden file. This is only possible for a file written to reserved places,
+    /// because only then does the operation carry the attributes.
     fn link_eden(&mut self, op: &pb::LinkEden) -> Option<Prediction> {
         let is_plain = op.pieces.is_none()
             && op.not_after == 0
@@ -178,7 +180,8 @@ impl Predictor<'_> {
         Some(self.publish(InodeId(op.file), &file, line))
     }
 
-    /// `None`: the file is neither a new one nor the next version of a known one. `Some(None)`: it is new.
+    /// Returns what `file` inherits from the version that it replaces, or `Some(None)` if it is a new file.
+    /// Returns `None` if it is neither new nor the next version of a cached file.
     fn line(&mut self, file: &NewFile<'_>) -> Option<Option<Line>> {
         let name = self.known.name(file.directory, file.name);
         if !has_only_short_acls(&file.more.xattrs) {
@@ -195,7 +198,8 @@ impl Predictor<'_> {
         let old = known.attributes.as_ref()?;
         let or_else = |value: u64, other: u64| if value == 0 { other } else { value };
         let grows = file.appends && old.size <= file.size;
-        // The shard lets only one file continue a version, and an undeleted one may have had it.
+        // The shard allows only one file to continue a version, and an undeleted version may already have
+        // been continued.
         if or_else(old.identity, old.inode) != file.more.identity || (grows && !known.is_own) {
             return None;
         }
@@ -217,7 +221,8 @@ impl Predictor<'_> {
 
     fn publish(&mut self, inode: InodeId, file: &NewFile<'_>, line: Option<Line>) -> Prediction {
         self.make(self.file_attributes(inode, file, line));
-        // In these cases it depends on the shard's level, and on what is replaced.
+        // In these cases, whether the result is a placeholder depends on the shard's level and on the
+        // replaced file.
         let is_unsure = file.more.scratch || (file.is_placeholder && line.is_some());
         let is_placeholder = (!is_unsure).then_some(file.is_placeholder);
         self.set(
@@ -227,8 +232,8 @@ impl Predictor<'_> {
         );
         let replaced = line.map(|line| line.replaced);
         match replaced {
-            // A file that is saved does not change the times of its directory, but a listing must wait for
-            // it.
+            // Saving over a file does not change the times of its directory, but a listing must wait for the
+            // change.
             Some(old) => {
                 self.change(InodeId(file.directory));
                 self.change(old).attributes = None;
@@ -238,7 +243,8 @@ impl Predictor<'_> {
         self.linked(inode, replaced)
     }
 
-    /// The ids of links cannot be reserved, so both names are unknown until the shard is asked.
+    /// Predicts a hard link. The ids of links cannot be reserved, so both names become unknown until they are
+    /// looked up on the shard.
     fn hard_link(&mut self, op: &pb::HardLink) -> Option<Prediction> {
         let inode =
             self.known.name(op.directory, &op.name).plain().filter(|it| it.is_file() && it.0 == op.file)?;
@@ -256,7 +262,7 @@ impl Predictor<'_> {
         Some(Prediction { result: Written::Done(pb::Done {}), inode, unchanged: None })
     }
 
-    /// A predicted link becomes a move. `attributes`: those of the file before the link.
+    /// Turns a predicted hard link into a move. `attributes` are the file's attributes from before the link.
     pub fn link_as_move(&mut self, op: &pb::HardLink, attributes: pb::Attributes) -> Prediction {
         let inode = InodeId(op.file);
         self.change(inode).attributes = Some(attributes);
@@ -298,7 +304,7 @@ impl Predictor<'_> {
 
     fn rmdir(&mut self, op: &pb::LocalRmdir) -> Option<Prediction> {
         let inode = self.known.name(op.parent, &op.name).plain().filter(|target| target.0 == op.target)?;
-        // Its owner differs while it is being moved.
+        // The directory's recorded parent differs while it is being moved.
         self.known.attributes(inode).filter(|attributes| attributes.parent == Some(op.parent))?;
         // Not every caller may remove a directory that has policies.
         let is_plain = |directory: &&Directory| directory.policies == pb::Policies::default();
@@ -314,7 +320,7 @@ impl Predictor<'_> {
         Prediction { result: Written::Done(pb::Done {}), inode, unchanged: None }
     }
 
-    /// `target`: what the old name must lead to, or 0.
+    /// Predicts a rename or move. `target` is the inode that the old name must point to, or 0 for any inode.
     fn rename(
         &mut self,
         from: (u64, &Bytes),
@@ -360,9 +366,9 @@ impl Predictor<'_> {
         let inode = InodeId(op.inode);
         let at = self.at;
         let mut xattrs = self.known.attributes(inode).filter(|_| is_plain)?.xattrs.clone();
-        // The shard revises the notes of a file when its time changes.
+        // The shard revises a file's notes (extended attributes other than ACLs) when its time changes.
         let has_notes = !inode.is_directory() && xattrs.iter().any(|xattr| !acl::is_acl(&xattr.name));
-        // Only that an ACL is missing can be a condition, for when the change is late (HO-8).
+        // A late replay can only require that an ACL is absent (HO-8), so replacing an ACL cannot be queued.
         let replaces_acl = op.set_xattrs.iter().any(|new| xattrs::find(&xattrs, &new.name).is_ok());
         if has_notes || replaces_acl {
             return None;
@@ -443,15 +449,18 @@ impl Predictor<'_> {
     }
 }
 
-/// A default ACL must not slow down every creation below it. Other extended attributes may be long, or have a meaning for the shard.
+/// Returns whether `xattrs` consists only of short ACLs, sorted by name. ACLs are allowed so that a default
+/// ACL does not slow down every creation below it. Other extended attributes may be long, or may have a
+/// meaning for the shard.
 fn has_only_short_acls(xattrs: &[pb::ExtendedAttribute]) -> bool {
-    /// Some 60 entries. A queue counts contents but not attributes.
+    /// Maximum size of an ACL, about 60 entries. The limit is needed because the queue accounts for contents
+    /// but not for attributes.
     const ACL_BYTES_MAX: usize = 512;
     xattrs.is_sorted_by(|one, next| one.name < next.name)
         && xattrs.iter().all(|xattr| acl::is_acl(&xattr.name) && xattr.value.len() <= ACL_BYTES_MAX)
 }
 
-/// The move that does what a link and the unlink of the old name do.
+/// Returns the move that is equivalent to `link` followed by an unlink of the old name.
 pub(super) fn as_move(link: pb::HardLink) -> Op {
     let pb::HardLink { file: target, directory, name: old_name, new_directory, new_name, replace } = link;
     if directory == new_directory {

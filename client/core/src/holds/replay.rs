@@ -1,10 +1,12 @@
-//! The rest of a queue whose lease has ended, or of which a change was refused (HO-4).
+//! Replays the rest of a queue after its lease has ended or one of its changes was rejected (HO-4).
 //!
-//! Others may have changed the directories since, so each change is an ordinary write with a condition (HO-8).
-//! New inodes get other ids than programs have seen, which the later changes are given.
+//! Other clients may have changed the directories in the meantime, so each change is sent as an ordinary
+//! write with a precondition (HO-8). New inodes get different ids than programs have seen, and later changes
+//! are rewritten to use the real ids.
 //!
-//! Once a change fails that a program was told of, all after it fail, because any may rely on it (HO-7). The
-//! contents of each go to the dead map (`burial`), and its empty placeholder is removed.
+//! Once a change that was acknowledged to a program fails, all later changes fail too, because any of them
+//! may depend on it (HO-7). The contents of each failed change are saved in the dead map (see `burial`), and
+//! its empty placeholder is removed.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,27 +21,28 @@ use super::holder::{Caller, Holder, Item, Phase, Queued};
 use super::jobs::{Done, Patience, Purpose, Task, Unstored, Work, is_busy, is_unstored, refusal};
 use super::{Failure, Halt, SharedState, burial};
 
-/// What is tried next for a change.
+/// The next step in replaying a change.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Step {
-    /// Below level 4 a rename has no condition, so its old name is looked up first.
+    /// Look up the old name of a rename first, because renames have no precondition below level 4.
     Verify,
     Apply,
-    /// Another client has made a directory of this name, which takes the place of ours.
+    /// Another client has created a directory with the same name. Look it up and use it instead of ours.
     Find(pb::Error),
-    /// It has failed, and its contents go to the dead map.
+    /// The change has failed. Save its contents in the dead map.
     Bury(pb::Error),
-    /// After that, its placeholder is removed.
+    /// The change has failed and saving its contents is finished. Remove its placeholder.
     Remove(pb::Error),
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Late {
-    /// Inodes that were not made.
+    /// Predicted inodes that were never created.
     missing: BTreeSet<InodeId>,
-    /// A change has failed, and the later ones get this error.
+    /// The error that all later changes get once a change has failed.
     stopped: Option<pb::Error>,
-    /// A burial has failed, so the next ones do not wait for space.
+    /// Whether saving contents in the dead map has failed before, in which case later attempts do not wait
+    /// for free space.
     has_lost_contents: bool,
 }
 
@@ -75,7 +78,7 @@ fn makes(op: &Op) -> bool {
     matches!(op, Op::PutSmall(_) | Op::LinkEden(_) | Op::LocalMkdir(_))
 }
 
-/// Whether the name leads to something else than the holder has seen.
+/// Returns whether `error` means that the name points to something other than what the holder saw.
 fn is_taken(error: &pb::Error) -> bool {
     matches!(
         ShardError::from_code(error.code),
@@ -87,27 +90,29 @@ fn is_missing(error: &pb::Error) -> bool {
     error.code == ShardError::NotFound.code()
 }
 
-/// The error of the changes after one that has failed. It must not look like a conflict, which callers repeat.
+/// Returns the error for the changes that follow a failed change. It must not look like a conflict, because
+/// callers retry conflicts.
 fn after(error: &pb::Error) -> pb::Error {
     let code =
         if error.code == ShardError::NoSpace.code() { ShardError::NoSpace } else { ShardError::Internal };
     pb::Error { message: format!("an earlier change was refused: {}", error.message), ..code.bare() }
 }
 
-/// Whether a program was told of a change, and lacks something if that ends with `error`.
+/// Returns whether failing `item` with `error` loses a change that was already acknowledged to a program.
 fn is_loss(item: &Item, error: &pb::Error, defers: bool) -> bool {
     let is_answered = item.change().is_some_and(|change| change.caller == Caller::Answered);
     is_answered
         && match &item.op {
-            // What was to be removed is gone, or something newer has its name.
+            // Nothing is lost if the target is already deleted, or if something newer has its name.
             Op::Unlink(_) | Op::LocalRmdir(_) => !is_missing(error) && !is_taken(error),
-            // Unless changes are deferred, the close of its file waits for the shard.
+            // Unless changes are deferred, closing the placeholder's file waits for the shard.
             Op::PutSmall(op) if op.placeholder => defers && !is_taken(error),
             _ => true,
         }
 }
 
-/// Prepares contents for another directory. That may be on another shard, and open to more users.
+/// Prepares the contents of `item` for saving in another directory, which may be on another shard and
+/// accessible to more users.
 fn leave_directory(item: &mut Item) {
     item.store_again();
     if let Op::PutSmall(pb::PutSmall { attributes: Some(attributes), .. }) = &mut item.op {
@@ -116,7 +121,7 @@ fn leave_directory(item: &mut Item) {
 }
 
 impl Holder {
-    /// Fails the first items of the queue, as far as they must not be applied.
+    /// Fails items at the front of the queue until it reaches one that may be applied.
     pub(super) fn skip_late(&mut self, now: Duration, shared: &mut SharedState) {
         while let Some(error) = self.reason_to_skip() {
             self.give_up(error, shared);
@@ -144,7 +149,7 @@ impl Holder {
         late.stopped.clone().or_else(|| is_void.then(|| ShardError::NotFound.bare()))
     }
 
-    /// Where an item goes now.
+    /// Returns the directory that the current step of `item` applies to.
     fn directory_of(&self, item: &Item, shared: &SharedState) -> InodeId {
         let (own, _) = item.place();
         let is_buried = item.change().is_some_and(|change| matches!(change.step, Step::Bury(_)));
@@ -152,7 +157,7 @@ impl Holder {
         InodeId(shared.real(directory.0))
     }
 
-    /// The blocks of the first item.
+    /// Returns a job that writes the blocks of the first queued item.
     pub(super) fn store_late(&self, shared: &SharedState) -> Option<(Purpose, Work)> {
         let Phase::Late(late) = &self.phase else { return None };
         let item = self.queue.front()?;
@@ -197,13 +202,14 @@ impl Holder {
         Some((Purpose::Late, work))
     }
 
-    /// A change whose caller still waits is not older than what others have done, so it gets no more conditions.
+    /// Builds the write for replaying a change, with its preconditions. A change whose caller is still
+    /// waiting is not older than the changes of other clients, so it gets no extra preconditions.
     fn with_conditions(&self, mut op: Op, change: &Queued, shared: &SharedState) -> pb::Write {
         let is_answered = change.caller == Caller::Answered;
         if let Op::PutSmall(op) = &mut op
             && op.placeholder
         {
-            // Its versions name this identity.
+            // The later versions of the placeholder refer to this identity.
             op.more.get_or_insert_default().identity = change.inode.0;
         }
         if let Op::PutSmall(pb::PutSmall { expected: 0, replace, .. })
@@ -215,7 +221,7 @@ impl Holder {
         if let Op::SetAttributes(op) = &mut op
             && is_answered
         {
-            // Only ACLs that were missing are queued.
+            // A change is only queued if the ACLs that it sets were absent, so require that they still are.
             op.without_xattrs = op.set_xattrs.iter().map(|xattr| xattr.name.clone()).collect();
         }
         let unchanged = change.unchanged.filter(|_| is_answered).map(|seen| pb::Unchanged {
@@ -274,7 +280,7 @@ impl Holder {
         }
     }
 
-    /// The write or the blocks of the first item were refused. Tries another way, if there is one.
+    /// Handles the rejection of the first item's write or blocks. Tries a fallback, if there is one.
     pub(super) fn on_late_refusal(&mut self, error: pb::Error, shared: &mut SharedState) {
         let Some(item) = self.queue.front_mut() else { return };
         let (directory, _) = item.place();
@@ -297,7 +303,7 @@ impl Holder {
         }
     }
 
-    /// The first item of the queue will never be applied.
+    /// Fails the first queued item permanently. Acknowledged contents are first saved in the dead map.
     fn give_up(&mut self, error: pb::Error, shared: &mut SharedState) {
         let Some(item) = self.queue.front_mut() else { return };
         let (directory, _) = item.place();
@@ -325,7 +331,7 @@ impl Holder {
         }
     }
 
-    /// The first item leaves the queue.
+    /// Removes the first item from the queue and records its outcome.
     fn finish_late(&mut self, outcome: Result<pb::WriteResult, pb::Error>, shared: &mut SharedState) {
         let Some(item) = self.pop() else { return };
         let Some(change) = item.change() else { return };
@@ -339,7 +345,8 @@ impl Holder {
             }
             Ok(_) => {}
             Err(error) => {
-                // The failure of the file itself was reported.
+                // The failure to create the file has already been reported, so do not report its attribute
+                // changes too.
                 let is_implied = late.stopped.is_some()
                     && matches!(item.op, Op::SetAttributes(_))
                     && late.missing.contains(&change.inode);

@@ -1,7 +1,8 @@
-//! Queued links of files in reserved places (ADR 0064).
+//! Queued links of files that were written to reserved places (ADR 0064).
 //!
-//! A reservation may be out of date, so the shard may refuse such a link although it was predicted. Its writer waits,
-//! and then writes the file again. No open and no other change relies on the link, so the queue goes on without it.
+//! A reservation may be stale, so the shard may reject such a link even though it was predicted to succeed.
+//! The file's writer waits for the result and then writes the file again. No open and no other change depends
+//! on the link, so the queue continues without it.
 
 use eggs_proto::pb::shard_reply::Result as Reply;
 use eggs_proto::pb::write_op::Op;
@@ -13,7 +14,7 @@ use super::{SharedState, scope};
 use crate::reservations::is_outdated;
 
 impl Holder {
-    /// Whether a change is about the name or the file of such a link.
+    /// Returns whether `op` affects the name or the file of a queued link that uses a reservation.
     pub(super) fn relies_on_reserved(&self, op: &Op) -> bool {
         if self.reserved.is_empty() {
             return false;
@@ -26,7 +27,8 @@ impl Holder {
         matches!(answer, Reply::Walk(walk) if self.reserved.contains_key(&InodeId(walk.inode)))
     }
 
-    /// Takes the first item out of the queue if this result says that its reservation is out of date. Returns whether it does.
+    /// Removes the first item from the queue if `result` reports that its reservation is stale. Returns
+    /// whether the item was removed.
     pub(super) fn drop_outdated(&mut self, result: &pb::WriteResult, shared: &mut SharedState) -> bool {
         let Some(change) = self.queue.front().and_then(Item::change) else { return false };
         if !self.reserved.contains_key(&change.inode) || !refusal(result).is_some_and(is_outdated) {

@@ -1,4 +1,5 @@
-//! What a write may change, and so what it must wait for and what a holder must forget.
+//! Determines what a write may change, which decides what the write must wait for and what a holder must
+//! invalidate.
 
 use bytes::Bytes;
 use eggs_proto::pb::crossdir_request;
@@ -8,16 +9,17 @@ use eggs_proto::{InodeId, acl, pb};
 use super::Place;
 
 pub(super) enum Scope {
-    /// Nothing that a holder knows, and it depends on nothing in the queue.
+    /// The write changes nothing that a holder caches, and depends on nothing in the queue.
     Nothing,
-    /// The same, but this directory must exist.
+    /// The write changes nothing that a holder caches, but the given directory must exist.
     Beside(InodeId),
-    /// These names, their directories, and what they lead to. The empty name stands for the attributes of its
-    /// inode.
+    /// The write may change these names, their directories and their targets. An empty name stands for the
+    /// attributes of its inode.
     Names(Vec<Place>),
-    /// How a directory stores and places what is made in it.
+    /// The write changes how a directory stores and places new files and directories.
     Rules(InodeId),
-    /// Others rely on all that this client did before, as when it gives back a lock.
+    /// After the write, other clients rely on everything that this client did before it, for example when it
+    /// releases a lock.
     Handover,
     Unknown,
 }
@@ -61,7 +63,7 @@ pub(super) fn of(op: &Op) -> Scope {
         Op::HardLink(op) => {
             names(&[(op.directory, &op.name), (op.new_directory, &op.new_name), (op.file, &Bytes::new())])
         }
-        // An extended attribute says whether new directories spread.
+        // An extended attribute controls whether new directories are spread over shards.
         Op::SetAttributes(op)
             if InodeId(op.inode).is_directory() && op.set_xattrs.iter().any(|it| !acl::is_acl(&it.name)) =>
         {
@@ -73,12 +75,13 @@ pub(super) fn of(op: &Op) -> Scope {
     }
 }
 
-/// The names that a write may change; the empty name stands for the attributes of its inode. `None`: any.
+/// Returns the names that a write may change, or `None` if it may change any name. An empty name stands for
+/// the attributes of its inode.
 pub fn changed_by(op: &Op) -> Option<Vec<(InodeId, Bytes)>> {
     Some(of(op)).filter(|scope| !matches!(scope, Scope::Unknown)).map(Scope::into_names)
 }
 
-/// Whether a write takes a name from a file or directory.
+/// Returns whether a write removes a name from a file or directory.
 pub(super) fn removes(op: &Op) -> bool {
     matches!(
         op,
@@ -91,8 +94,8 @@ pub(super) fn removes(op: &Op) -> bool {
     )
 }
 
-/// The directories in which a hold would make such changes faster. Unless changes are deferred, it only saves
-/// the look-up of a new name.
+/// Returns the directories in which a hold would speed up operations like `op`. Unless changes are deferred,
+/// a hold only saves the lookup of a new name.
 pub(super) fn worth_holding(op: &Op, defers: bool) -> impl Iterator<Item = InodeId> {
     let directories = match op {
         Op::PutSmall(op) if op.expected == 0 => [op.directory, 0],
@@ -106,8 +109,8 @@ pub(super) fn worth_holding(op: &Op, defers: bool) -> impl Iterator<Item = Inode
     directories.into_iter().filter(|&directory| directory != 0).map(InodeId)
 }
 
-/// The directory in which a hold would make a save faster. Hosts often share such files, logs for
-/// example, so this counts only in directories that the client has made.
+/// Returns the directory in which a hold would speed up saving a file. Hosts often share such files (logs,
+/// for example), so this only counts for directories that this client created.
 pub(super) fn worth_holding_if_own(op: &Op) -> Option<InodeId> {
     match op {
         Op::PutSmall(op) if op.expected != 0 => Some(InodeId(op.directory)),
@@ -116,8 +119,8 @@ pub(super) fn worth_holding_if_own(op: &Op) -> Option<InodeId> {
     }
 }
 
-/// The directories that the steps of a transaction change. A hold that is missing here is recalled, which
-/// only takes longer.
+/// Returns the directories that the steps of a transaction change. If a held directory is missing from the
+/// list, its hold is recalled, which only takes longer.
 pub fn of_transaction(op: &crossdir_request::Op) -> Vec<InodeId> {
     let directories = match op {
         crossdir_request::Op::Mkdir(op) => vec![op.parent],

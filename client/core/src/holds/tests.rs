@@ -1,4 +1,5 @@
-//! A holder beside a shard that accepts everything but reserved places, and records the operations that it gets.
+//! Tests a holder against a fake shard, which accepts everything except reserved places and records the
+//! operations that it receives.
 
 use eggs_proto::pb::write_result::Result as Written;
 use eggs_proto::{InodeType, ServiceError, ShardError};
@@ -21,7 +22,7 @@ struct World {
 }
 
 impl World {
-    /// It holds the empty directories 1 and 2.
+    /// Creates a client that holds the empty directories 1 and 2.
     fn new(covers_files: bool) -> World {
         let mut holds = Holds::new("test".to_owned(), 7, true);
         holds.set_covers_files(covers_files);
@@ -78,7 +79,7 @@ impl World {
         }
     }
 
-    /// Answers the writes that are due. The request for recalls stays unanswered.
+    /// Replies to the writes that are due. The request that waits for recalls stays unanswered.
     fn run(&mut self) {
         loop {
             let jobs = self.holds.jobs(self.now);
@@ -114,7 +115,7 @@ impl World {
         }
     }
 
-    /// `None`: it is not answered from memory.
+    /// Looks up `name` in directory 1. Returns `None` if the lookup is not served from memory.
     fn open(&mut self, name: &'static str) -> Option<pb::WalkReply> {
         let components = vec![name.into()];
         let start = directory(1).0;

@@ -1,12 +1,14 @@
-//! What a limit on history may take from retention (GC-17, ADR 0078).
+//! Defines how far a limit on history may override retention (GC-17, ADR 0078).
 //!
-//! A [`Cut`] only shortens `keep` and `noncurrent` in the rule of a directory. So the collector decides as ever about the grace, snapshots and all other needs.
+//! A [`Cut`] only shortens `keep` and `noncurrent` in a directory's rule. The collector therefore treats the
+//! grace period, snapshots and all other needs as usual.
 
 use eggs_proto::{InodeId, Time};
 
 use crate::retention::{Places, Rule, Said};
 
-/// Below `top`, retention no longer keeps what died at or before `until`.
+/// A retention cutoff: below `top`, retention no longer keeps entries that were deleted or replaced at or
+/// before `until`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Cut {
     pub top: InodeId,
@@ -14,9 +16,11 @@ pub struct Cut {
 }
 
 impl Cut {
-    /// The `rule` of a directory under this cut, for verdicts at `now`. Nothing may be [`missing`](Places::missing) for the directory.
+    /// Applies this cutoff to the `rule` of a directory, for decisions made at `now`. `places` must have
+    /// nothing [`missing`](Places::missing) for the directory.
     ///
-    /// Entries that were made before the directory came below `top` keep their retention. Otherwise a writer could end any history by moving it.
+    /// Entries that were created before the directory was moved below `top` keep their retention. Otherwise a
+    /// writer could expire any history by moving it.
     pub fn shorten(self, rule: Rule, places: &Places, directory: InodeId, now: Time) -> Rule {
         let entered_at = places.entered_at(directory, self.top);
         let longest = now.0.saturating_sub(self.until.0);

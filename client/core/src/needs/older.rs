@@ -1,18 +1,21 @@
 //! Finds the entry that an inode had before it was moved or undeleted.
 //!
-//! That is a dead entry as a rule, and takes one listing. But a move between shards is answered before its old name dies, so the file can
-//! be deleted and purged while that name is still in the living map. It counts as dead all the same.
+//! Usually that is a dead entry, and one listing finds it. However, a move between shards is acknowledged
+//! before its old name is removed, so the file can be deleted and purged while the old name is still in the
+//! living map. The name counts as dead even then.
 
 use eggs_proto::InodeId;
 use eggs_proto::pb::{DeadEntry, Entry, List, ListReply};
 
 use super::older_name;
 
-/// The caller sends each [`request`](Self::request) and passes the reply to [`answer`](Self::answer).
+/// State machine that searches for an inode's previous entry. The caller sends each
+/// [`request`](Self::request) and passes the reply to [`answer`](Self::answer).
 #[derive(Debug)]
 pub struct OlderSearch {
     wanted: DeadEntry,
-    /// When the newer entry was made. The result is older, or going back from name to name might never end.
+    /// Creation time of the newer entry. The result must be older, or following the chain of names might
+    /// never end.
     before: u64,
     step: Step,
     found: Option<Entry>,
@@ -22,13 +25,13 @@ pub struct OlderSearch {
 enum Step {
     Dead,
     Living,
-    /// The name may have died between the other two listings.
+    /// List the dead map again, because the name may have moved there between the first two listings.
     DeadAgain,
     Done,
 }
 
 impl OlderSearch {
-    /// `None` if `entry` is the first name of its inode.
+    /// Starts a search. Returns `None` if `entry` is the first name of its inode.
     pub fn new(entry: &Entry) -> Option<OlderSearch> {
         Some(OlderSearch {
             wanted: older_name(entry)?,
@@ -50,7 +53,7 @@ impl OlderSearch {
         }
     }
 
-    /// A directory that was purged counts as an empty reply.
+    /// Handles the reply to the last request. For a directory that was purged, pass an empty reply.
     pub fn answer(&mut self, reply: ListReply) {
         let DeadEntry { name, died_at, target, .. } = &self.wanted;
         let is_it = |entry: &Entry| {
@@ -65,7 +68,7 @@ impl OlderSearch {
         };
     }
 
-    /// The entry and its directory. `None` if it was purged or collected.
+    /// Returns the directory and the entry that was found, or `None` if the entry was purged or collected.
     pub fn finish(self) -> Option<(InodeId, Entry)> {
         Some((InodeId(self.wanted.directory), self.found?))
     }

@@ -1,6 +1,7 @@
-//! The files that a client has open, and what it must tell their shards (GC-12).
+//! Tracks the files that a client has open, and the reports that it must send to their shards (GC-12).
 //!
-//! Most files are closed within [`REPORT_AFTER`], and cost no request. A purge makes up for that by waiting.
+//! Most files are closed within [`REPORT_AFTER`] and cause no request. A purge compensates for this delay by
+//! waiting.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -8,32 +9,32 @@ use std::time::Duration;
 use eggs_proto::InodeId;
 use eggs_proto::limits::IN_USE;
 
-/// A file is reported once it has been open for this long.
+/// How long a file must be open before it is reported.
 pub const REPORT_AFTER: Duration = Duration::from_secs(1);
 /// How often a client with open files calls [`OpenFiles::take_due`].
 pub const TICK: Duration = Duration::from_millis(250);
-/// By this time after a file was opened, its shard should know.
+/// Time after opening a file by which its shard should have received the report.
 pub const REPORTED_WITHIN: Duration = Duration::from_secs(2);
 
-/// What a shard is told about a file.
+/// The state of a file that is reported to its shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Report {
     Open,
     Closed,
 }
 
-/// Times are those of the client's monotonic clock.
+/// The files that a client has open. All times are from the client's monotonic clock.
 #[derive(Debug, Default)]
 pub struct OpenFiles {
     files: BTreeMap<InodeId, OpenFile>,
-    /// Each file, by its `report_at`.
+    /// All files, ordered by their `report_at`.
     schedule: BTreeSet<(Duration, InodeId)>,
 }
 
 #[derive(Debug)]
 struct OpenFile {
     users: usize,
-    /// Those of them that change the file.
+    /// Number of `users` that are modifying the file.
     writers: usize,
     report_at: Duration,
     is_reported: bool,
@@ -58,7 +59,7 @@ impl OpenFiles {
         self.schedule.insert((open.report_at, file));
     }
 
-    /// Returns whether that makes a report due.
+    /// Records that one user has closed `file`. Returns whether a report is now due.
     pub fn close(&mut self, file: InodeId) -> bool {
         let Some(open) = self.files.get_mut(&file) else { return false };
         open.users = open.users.saturating_sub(1);
@@ -74,7 +75,8 @@ impl OpenFiles {
         false
     }
 
-    /// One of the users of a file begins or ends to change it. Returns whether that makes a report due.
+    /// Adjusts the number of users that are modifying `file` by `change`. Returns whether a report is now
+    /// due.
     pub fn count_writer(&mut self, file: InodeId, change: isize) -> bool {
         let Some(open) = self.files.get_mut(&file) else { return false };
         let was_written = open.writers > 0;
@@ -90,7 +92,7 @@ impl OpenFiles {
         self.files.get(&file).is_some_and(|open| open.writers > 0)
     }
 
-    /// Makes the next report of a file due at once, if it is open.
+    /// Makes the next report for `file` due immediately, if the file is open.
     pub fn hurry(&mut self, file: InodeId) {
         let Some(open) = self.files.get_mut(&file) else { return };
         self.schedule.remove(&(open.report_at, file));
@@ -98,24 +100,25 @@ impl OpenFiles {
         self.schedule.insert((open.report_at, file));
     }
 
-    /// The open files that were not yet reported to the shard.
+    /// Returns the open files that have not been reported to their shard yet.
     pub fn unreported(&self) -> Vec<InodeId> {
         let unreported = self.files.iter().filter(|(_, open)| !open.is_reported && !open.is_withdrawn);
         unreported.map(|(&file, _)| file).collect()
     }
 
-    /// A file was reported ahead of its time, so its close must be reported, too.
+    /// Records that `file` was reported ahead of schedule, so its close must be reported too.
     pub fn note_reported(&mut self, file: InodeId) {
         self.files.entry(file).and_modify(|open| open.is_reported = true);
     }
 
-    /// While a file is withdrawn, it is reported as closed.
+    /// Sets whether `file` is withdrawn. A withdrawn file is reported as closed.
     pub fn set_withdrawn(&mut self, file: InodeId, is_withdrawn: bool) {
         self.files.entry(file).and_modify(|open| open.is_withdrawn = is_withdrawn);
         self.hurry(file);
     }
 
-    /// The reports to send now. The caller waits for their answers before it asks again, so that they arrive in order.
+    /// Returns the reports to send now. The caller must wait for their replies before calling again, so that
+    /// reports arrive in order.
     pub fn take_due(&mut self, now: Duration) -> Vec<(InodeId, Report)> {
         let mut due = Vec::new();
         while let Some(&(_, file)) = self.schedule.first().filter(|(at, _)| *at <= now) {

@@ -1,7 +1,8 @@
-//! A version keeps the strongest redundancy that any of its needs asks for (JA-14).
+//! Ensures that a version keeps the strongest redundancy that any of its needs requires (JA-14).
 //!
-//! A need asks for what the policies of its place say now. So lowering the policies of a directory lowers its files and their snapshots, but
-//! nothing that another place needs. A [`Claim`] is one need with these policies.
+//! A need requires whatever the policies at its location currently specify. Lowering the policies of a
+//! directory therefore lowers the redundancy of its files and their snapshots, but not of anything that
+//! another location needs. A [`Claim`] is one need together with those policies.
 
 use std::collections::BTreeSet;
 
@@ -12,25 +13,26 @@ use eggs_proto::policy;
 use super::{Destroyer, Duty, Need};
 use crate::layout::{LayoutError, Rules, Storage};
 
-/// The parity of bytes in the metadata: they last as long as their name.
+/// The parity assigned to inline bytes. They are stored in the metadata, so they are as durable as their
+/// name.
 const INLINE: u32 = u32::MAX;
 
-/// What one need asks of a version.
+/// The redundancy that one need requires of a version.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Claim {
     pub need: Need,
-    /// With those that its place inherits. `None`: the need asks for all that the version has, because its place is not known or
-    /// it is a lock.
+    /// The policies at the need's location, including inherited ones. `None` if the need requires all of the
+    /// version's current redundancy, because its location is unknown or because it is a lock.
     pub policies: Option<Policies>,
 }
 
-/// How well bytes are protected.
+/// How well data is protected against loss.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Redundancy {
-    /// How many disks may be lost. `None`: they are not on disks.
+    /// Number of disks that may be lost, or `None` if the data is not on disks.
     pub parity: Option<u32>,
     pub in_bucket: bool,
-    /// They are on disks that have the class of buckets, as earlier releases allowed.
+    /// Whether the data is on disks in the storage class of cloud buckets, which earlier releases allowed.
     cloud_is_disks: bool,
 }
 
@@ -39,7 +41,7 @@ impl Redundancy {
         Redundancy { parity, in_bucket, cloud_is_disks: false }
     }
 
-    /// The best of this and a span.
+    /// Returns the stronger of this redundancy and the redundancy of `span`.
     #[must_use]
     pub fn with(self, span: &Span) -> Redundancy {
         let parity = match &span.blocks {
@@ -48,18 +50,19 @@ impl Redundancy {
             None => Some(INLINE),
         };
         let in_bucket = span.is_object() || span.copy_block().is_some();
-        // Some inline bytes do not make a file safer than its blocks are.
+        // A few inline bytes do not make a file safer than its blocks, so prefer the parity of the blocks.
         let parity = self.parity.into_iter().chain(parity).max_by_key(|&parity| (parity != INLINE, parity));
         let cloud_is_disks =
             self.cloud_is_disks || span.storage_class == u32::from(CLASS_CLOUD) && !span.is_object();
         Redundancy { parity, in_bucket: self.in_bucket || in_bucket, cloud_is_disks }
     }
 
-    /// What policies give the first and the last span of a file that has this now. `None` if they are invalid.
+    /// Returns the redundancy that `policies` would give the first and the last span of a file that currently
+    /// has `self`. Returns `None` if the policies are invalid.
     fn by(self, policies: &Policies, size: u64) -> Option<[Redundancy; 2]> {
         let rules = Rules::new(policies).ok()?.with_cloud_on_disks(self.cloud_is_disks);
         let is_copied = Tiers::of(policies).copies_at().is_some();
-        // Inline bytes count as the shortest blocks, which a writer may choose for them, too.
+        // Treat inline bytes like the smallest blocks, which a writer may also choose for them.
         let of_span = |size: u64| match rules.never_inline(size as u32).ok()? {
             Storage::Blocks { layout, storage_class }
                 if storage_class != CLASS_CLOUD || self.cloud_is_disks =>
@@ -72,9 +75,9 @@ impl Redundancy {
         Some([of_span(size.clamp(1, longest))?, of_span(size.saturating_sub(1) % longest + 1)?])
     }
 
-    /// Whether a change from this to `new` takes something that was asked for.
+    /// Returns whether changing from `self` to `new` loses redundancy that `asked` requires.
     fn loses(self, new: Redundancy, asked: Redundancy) -> bool {
-        // A bucket keeps its own copies, so disks without parity do not replace it.
+        // A cloud bucket provides its own redundancy, so disks without parity cannot replace it.
         let wanted = asked.parity.unwrap_or(1);
         match (self.parity, new.parity) {
             (old, None) => old.is_some() && asked.parity.is_some(),
@@ -87,29 +90,29 @@ impl Redundancy {
     }
 }
 
-/// A version that would be stored again by the policies `to`.
+/// A proposal to store a version again under the policies `to`.
 #[derive(Debug, Clone, Copy)]
 pub struct Restripe<'a> {
     pub size: u64,
-    /// Of all spans that it reads from.
+    /// The current redundancy of all spans that the version reads from.
     pub has: Redundancy,
     pub to: &'a Policies,
 }
 
 impl Restripe<'_> {
-    /// If this is false, no claim matters.
+    /// Returns whether the restripe could reduce redundancy. If not, the claims need not be checked.
     pub fn may_weaken(&self) -> bool {
         self.harms(None)
     }
 
-    /// The need for which the version must stay as it is.
+    /// Returns the need that forbids the restripe, if any.
     pub fn spared_for(&self, claims: &[Claim]) -> Option<Need> {
         first_harmed(Destroyer::Restripe, claims, |policies| self.harms(policies))
     }
 
     fn harms(&self, policies: Option<&Policies>) -> bool {
         let Some(new) = self.has.by(self.to, self.size) else { return true };
-        // Holes cut spans short, so any rule may come to apply.
+        // Holes shorten spans, so any rule may end up applying.
         let is_weaker = |rule: SpanRule| self.has.parity.is_some_and(|parity| rule.parity < parity);
         if policies.is_none() && block_rules(self.to).any(is_weaker) {
             return true;
@@ -120,7 +123,8 @@ impl Restripe<'_> {
     }
 }
 
-/// The need for which a version must stay on the disks. `drops` says whether some tiers would drop it by now.
+/// Returns the need that requires a version to stay on disks, if any. `drops` returns whether the given tiers
+/// would have dropped the version from disks by now.
 pub fn kept_on_disks_for(claims: &[Claim], drops: impl Fn(&Tiers) -> bool) -> Option<Need> {
     let lets_go = |policies: &Policies| writes_to_bucket(policies) || drops(&Tiers::of(policies));
     first_harmed(Destroyer::Tiering, claims, |policies| !policies.is_some_and(lets_go))
@@ -131,15 +135,18 @@ fn first_harmed(by: Destroyer, claims: &[Claim], harms: impl Fn(Option<&Policies
     needs.find(|&need| claims.iter().any(|claim| claim.need == need && harms(claim.policies.as_ref())))
 }
 
-/// The policies for new contents that several places need: `own`, with the layouts of the claims where those are stronger.
+/// Returns the policies for new contents that several locations need: `own`, with the layouts of the claims
+/// wherever those are stronger.
 pub fn strongest(own: &Policies, claims: &[Claim]) -> Policies {
     let complete = |policies: &Policies| policy::inherit(policies.clone(), &policy::defaults());
     claims.iter().filter_map(|claim| claim.policies.as_ref()).map(complete).fold(complete(own), stronger)
 }
 
-/// How a span of `size` bytes is stored when its bucket is retired: with the most parity that a claim asks for.
+/// Returns how to store a span of `size` bytes on disks when its bucket is retired, using the highest parity
+/// that any claim requires.
 ///
-/// `root` stands in for places that are not known. `classes` are those of the disks; the first one replaces any other class.
+/// `root` is used for claims whose location is unknown. `classes` lists the storage classes of the disks. The
+/// first of them replaces any class that is not in the list.
 pub fn back_on_disks(
     size: u32,
     claims: &[Claim],
@@ -150,10 +157,10 @@ pub fn back_on_disks(
     let mut choices = Vec::new();
     for place in places {
         let policies = policy::inherit(place.unwrap_or(root).clone(), &policy::defaults());
-        // The span was cut by earlier policies, and may be longer than these allow.
+        // The span was sized under earlier policies, and may be larger than the current ones allow.
         let fitting = block_rules(&policies).find(|rule| rule.max_size >= size);
         let rule = fitting.or_else(|| block_rules(&policies).next_back()).unwrap_or_default();
-        // As in `Redundancy::loses`.
+        // Disks without parity cannot replace a bucket, as in `Redundancy::loses`.
         let parity = rule.parity.max(place.is_none_or(writes_to_bucket).into());
         let rules = Rules::new(&policies)?.with_cloud_on_disks(true);
         if let Storage::Blocks { layout, storage_class } = rules.in_blocks(size, rule.data, parity)? {
@@ -197,9 +204,9 @@ fn with_parity_of(own: Policies, other: &Policies) -> Policies {
     if !is_changed {
         return own;
     }
-    // The class of `own` may have too few disks for these layouts.
+    // The storage class of `own` may have too few disks for the merged layouts.
     let mut merged = Policies { span: Some(SpanPolicy { rules }), block: other.block.clone(), ..own };
-    // There are too many rules.
+    // If merging produced too many rules, use the strongest rule for all sizes.
     if policy::validate(&merged).is_err() {
         let max_size = span_rules(&merged).map(|rule| rule.max_size).max().unwrap_or_default();
         let best = block_rules(&merged).max_by_key(|rule| rule.parity).unwrap_or_default();
@@ -212,12 +219,12 @@ fn span_rules(policies: &Policies) -> impl DoubleEndedIterator<Item = SpanRule> 
     policies.span.iter().flat_map(|span| span.rules.iter().copied())
 }
 
-/// The rules for spans that are not inline.
+/// Returns the rules for spans that are not inline.
 fn block_rules(policies: &Policies) -> impl DoubleEndedIterator<Item = SpanRule> {
     span_rules(policies).filter(|rule| rule.data > 0)
 }
 
-/// Whether the longest blocks are objects from their beginning.
+/// Returns whether the largest blocks are written directly to a cloud bucket.
 fn writes_to_bucket(policies: &Policies) -> bool {
     let last = policies.block.as_ref().and_then(|block| block.rules.last());
     last.is_some_and(|rule| rule.storage_class == u32::from(CLASS_CLOUD))
@@ -232,7 +239,7 @@ mod tests {
 
     const MIB: u32 = 1 << 20;
 
-    /// Each rule is a size and its parity.
+    /// Builds policies from span rules, each given as a maximum size and a parity.
     fn spans(rules: &[(u32, u32)]) -> Policies {
         let rules = rules.iter().map(|&(max_size, parity)| SpanRule { max_size, data: 2, parity }).collect();
         Policies { span: Some(SpanPolicy { rules }), ..policy::defaults() }

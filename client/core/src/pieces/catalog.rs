@@ -1,6 +1,8 @@
-//! What a client remembers of the pieces and spans of some files, checked when it comes in (CL-6, CL-30).
+//! A client's cache of the pieces and spans of some files. Metadata is validated when it is added (CL-6,
+//! CL-30).
 //!
-//! Contents never change, so nothing here becomes wrong. It can only lead to blocks or lenders that are gone.
+//! File contents are immutable, so cached metadata never becomes wrong. At worst it refers to blocks or
+//! lenders that no longer exist.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,32 +16,34 @@ use crate::crc::Crc;
 use crate::layout::Rules;
 use crate::span::{Body, SpanError, StoredSpan, check_page};
 
-/// Files are dropped that were not used while this many bytes of metadata came in.
+/// Amount of new metadata, in bytes, between trims. A trim evicts the files that were not used since the
+/// previous one.
 const TRIM_BYTES: usize = 1 << 20;
-/// The spans of one file that survive a trim …
+/// Maximum number of cached spans per file that survive a trim.
 pub(super) const SPANS_MAX: usize = 2048;
-/// … and its CRCs inside of cells. As many are kept for pages, which are those of 256 MiB.
+/// Maximum number of cached CRCs at offsets inside cells, per file, that survive a trim. The same number of
+/// page CRCs is kept, which covers 256 MiB.
 pub(super) const CUTS_MAX: usize = 1 << 16;
-/// About the memory of a file with one short span.
+/// Approximate memory use of a cached file with one short span.
 pub(super) const FILE_BYTES: usize = 1024;
 
-/// What must be fetched, and added to the catalog.
+/// Metadata that must be fetched and added to the catalog.
 #[derive(Debug, Clone)]
 pub enum Need {
-    /// `OpenMany`, for [`Catalog::add_file`].
+    /// Fetch the file with `OpenMany`, and pass the result to [`Catalog::add_file`].
     File(InodeId),
-    /// For [`Catalog::add_pieces`].
+    /// Fetch a page of pieces, and pass it to [`Catalog::add_pieces`].
     Pieces { file: InodeId, offset: u64 },
-    /// For [`Catalog::add_spans`].
+    /// Fetch a page of spans, and pass it to [`Catalog::add_spans`].
     Spans { file: InodeId, offset: u64 },
-    /// For [`Catalog::add_cell`].
+    /// Read a cell, and pass it to [`Catalog::add_cell`].
     Cell(CutCell),
 }
 
-/// Why the catalog has no answer.
+/// Why the catalog cannot answer a query.
 #[derive(Debug, Clone)]
 pub enum Lack {
-    /// These can be fetched at the same time.
+    /// Metadata is missing. All of the listed items can be fetched concurrently.
     Needs(Vec<Need>),
     Corrupt(PieceError),
 }
@@ -65,7 +69,7 @@ impl From<PieceError> for Lack {
     }
 }
 
-/// Gathers the needs of several questions: each cell once, and one request for each file.
+/// Collects the needs of several queries, keeping each cell once and one request per file.
 #[derive(Default)]
 pub(super) struct Needs(BTreeMap<(InodeId, Option<u64>), Need>);
 
@@ -89,11 +93,11 @@ impl Needs {
     }
 }
 
-/// The pieces and spans of a file and of its lenders, as far as they were needed recently.
+/// Cache of the recently needed pieces and spans of a file and its lenders.
 #[derive(Debug, Default)]
 pub struct Catalog {
     pub(super) files: BTreeMap<InodeId, KnownFile>,
-    /// Bytes that came in since the last trim.
+    /// Bytes of metadata added since the last trim.
     pub(super) added: usize,
 }
 
@@ -101,23 +105,25 @@ pub struct Catalog {
 pub(super) struct KnownFile {
     pub sum: Crc,
     pub hole_bytes: u64,
-    /// When it was opened. Empty if this client has written it, or may not know them.
+    /// The file's areas at the time it was opened. Empty if this client wrote the file, or is not allowed to
+    /// know them.
     areas: Vec<u64>,
-    /// `None`: its spans are its contents.
+    /// `None` if the file has no pieces, so that its spans are its contents.
     pub composition: Option<pb::Composition>,
-    /// From the first on.
+    /// The pieces that have been fetched, starting with the first.
     pub pieces: Arc<Vec<Piece>>,
     pub depth: u32,
-    /// The lender that gives the most bytes, unless the file stores more itself.
+    /// The lender that provides the most bytes, unless the file stores more bytes itself.
     base: Option<InodeId>,
     pub spans: BTreeMap<u64, Arc<StoredSpan>>,
-    /// The CRC of its spans up to the end of each, from the first on …
+    /// Cumulative CRC of the file's spans up to the end of each span, starting with the first.
     pub span_ends: Vec<Crc>,
-    /// … and up to offsets inside of cells that were asked for, …
+    /// Cumulative CRCs of the file's spans up to the requested offsets inside cells.
     pub cuts: BTreeMap<u64, u32>,
-    /// … and up to the pages of those cells. No question waits for these, so they can go at any time.
+    /// Cumulative CRCs up to the page boundaries in the cells of `cuts`. No query waits for these CRCs, so
+    /// they can be dropped at any time.
     pub pages: BTreeMap<u64, u32>,
-    /// If this client has written it. Then its own bytes come from here.
+    /// Set if this client wrote the file, in which case the file's own bytes are read from here.
     pub written: Option<Written>,
     pub is_used: bool,
 }
@@ -127,12 +133,12 @@ impl KnownFile {
         KnownFile { sum, composition, written: Some(written), is_used: true, ..KnownFile::default() }
     }
 
-    /// The size and CRC of its spans.
+    /// Returns the size and CRC of the file's own spans.
     pub fn own(&self) -> Crc {
         self.composition.map_or(self.sum, |sums| Crc::new(sums.own_crc, sums.own_size))
     }
 
-    /// The span that has a byte of the spans.
+    /// Returns the span that contains the byte at `offset` of the file's own spans.
     pub fn span(&self, file: InodeId, offset: u64) -> Result<Arc<StoredSpan>, Lack> {
         match self.written.as_ref().and_then(|written| written.part(offset)) {
             Some(part) => Ok(part.clone()),
@@ -140,7 +146,7 @@ impl KnownFile {
         }
     }
 
-    /// The same, as the cluster has it.
+    /// Returns the span that contains `offset` as the cluster stores it, ignoring `written`.
     fn stored_span(&self, file: InodeId, offset: u64) -> Result<Arc<StoredSpan>, Lack> {
         match self.spans.range(..=offset).next_back() {
             Some((_, span)) if offset < span.end() => Ok(span.clone()),
@@ -148,13 +154,13 @@ impl KnownFile {
         }
     }
 
-    /// Where the pieces that have come end, if more must come.
+    /// Returns the offset at which the fetched pieces end, if more pieces remain to be fetched.
     fn missing_pieces(&self) -> Option<u64> {
         let end = self.pieces.last().map_or(0, Piece::end);
         (self.composition.is_some() && end < self.sum.length).then_some(end)
     }
 
-    /// Returns the memory that they take.
+    /// Validates and appends a page of pieces. Returns the memory that they use.
     pub fn add_pieces(&mut self, file: InodeId, page: &[pb::Piece]) -> Result<usize, PieceError> {
         let own_size = self.own().length;
         let is_inside = |piece: &Piece| piece.source != Source::Own || piece.in_source().end <= own_size;
@@ -173,7 +179,7 @@ impl KnownFile {
         Ok(page.len() * size_of::<Piece>())
     }
 
-    /// Returns about the memory that they take.
+    /// Adds spans. Returns the approximate memory that they use.
     fn add_spans(&mut self, spans: Vec<StoredSpan>) -> usize {
         let body_bytes = |span: &StoredSpan| match &span.body {
             Body::Zeros => 0,
@@ -187,7 +193,7 @@ impl KnownFile {
 }
 
 impl Catalog {
-    /// Adds a file as `OpenMany` or `Walk` has described it.
+    /// Adds a file from the reply to `OpenMany` or `Walk`.
     pub fn add_file(&mut self, file: InodeId, opened: pb::Opened) -> Result<(), PieceError> {
         let attributes = opened.attributes.unwrap_or_default();
         let sum = Crc::new(attributes.crc.unwrap_or_default(), attributes.size);
@@ -199,12 +205,12 @@ impl Catalog {
         known.areas = attributes.areas;
         let spans = check_page(spans, 0, false, known.own().length, all_spans)?;
         self.added += FILE_BYTES + known.add_spans(spans) + known.add_pieces(file, &pieces)?;
-        // Another read may have added it, and more of its pieces.
+        // Another read may already have added the file, with more of its pieces.
         self.files.entry(file).or_insert(known);
         Ok(())
     }
 
-    /// Adds the answer to [`Need::Pieces`].
+    /// Adds the reply for a [`Need::Pieces`].
     pub fn add_pieces(
         &mut self,
         file: InodeId,
@@ -222,7 +228,7 @@ impl Catalog {
         Ok(())
     }
 
-    /// Adds the answer to [`Need::Spans`].
+    /// Adds the reply for a [`Need::Spans`].
     pub fn add_spans(
         &mut self,
         file: InodeId,
@@ -238,19 +244,20 @@ impl Catalog {
         let spans = check_page(page.spans, offset, true, size, !page.more)?;
         let (first, last) =
             spans.first().zip(spans.last()).ok_or(SpanError::End { reached: offset, size })?;
-        // The file may be cut elsewhere than it was.
+        // The file's span boundaries may have changed.
         known.spans.retain(|at, _| !(first.offset..last.end()).contains(at));
         self.added += known.add_spans(spans);
         Ok(())
     }
 
-    /// Drops all that repair or restriping can change.
+    /// Drops all metadata that repair or restriping can change.
     pub fn forget(&mut self) {
         self.files.retain(|_, known| known.composition.is_none());
         self.files.values_mut().for_each(|known| known.spans.clear());
     }
 
-    /// Drops what was not used recently. Call this before a new question, not between the tries of one.
+    /// Evicts metadata that was not used recently. Call this before a new query, not between the retries of a
+    /// query.
     pub fn trim(&mut self) {
         if self.added < TRIM_BYTES {
             return;
@@ -267,7 +274,7 @@ impl Catalog {
         });
     }
 
-    /// A file with all its pieces, of which the caller wants bytes up to `end`.
+    /// Returns a file with all its pieces, and checks that it has bytes up to `end`.
     pub(super) fn file(&mut self, file: InodeId, end: u64) -> Result<&mut KnownFile, Lack> {
         let known = self.files.get_mut(&file).ok_or(Need::File(file))?;
         known.is_used = true;
@@ -278,7 +285,8 @@ impl Catalog {
         }
     }
 
-    /// Whether all of these files are in all of these areas. One that this client has written counts as inside, which saves a request.
+    /// Returns whether all `files` are in all `areas`. A file that this client wrote counts as inside, which
+    /// saves a request.
     pub(super) fn are_in(&self, files: &[InodeId], areas: &[u64]) -> Result<bool, Lack> {
         if areas.is_empty() {
             return Ok(true);
@@ -294,13 +302,14 @@ impl Catalog {
         if are_in { needs.none().map(|()| true) } else { Ok(false) }
     }
 
-    /// The pieces of a file; none if its spans are its contents.
+    /// Returns the pieces of a file. The list is empty if the file's spans are its contents.
     pub fn pieces(&mut self, file: InodeId) -> Result<Arc<Vec<Piece>>, Lack> {
         Ok(self.file(file, 0)?.pieces.clone())
     }
 
-    /// Whether a file is stored as `rules` would store it. To take the same time at any size, this judges by a page of the spans of the
-    /// file, of the lender that gives it the most, and so on.
+    /// Returns whether a file is stored as `rules` would store it. To take the same time for any file size,
+    /// this only checks one page of spans of the file, then of the lender that provides most of its bytes,
+    /// and so on.
     pub fn is_stored_by(&mut self, mut file: InodeId, rules: &Rules) -> Result<bool, Lack> {
         for _ in 0..=HOPS_MAX {
             let known = self.file(file, 0)?;

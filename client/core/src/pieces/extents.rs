@@ -1,4 +1,4 @@
-//! Follows pieces to the spans that store their bytes, and joins the reads of those.
+//! Resolves pieces to the spans that store their bytes, and coalesces the reads of those spans.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -10,19 +10,19 @@ use super::catalog::Needs;
 use super::{Catalog, HOPS_MAX, Lack, PieceError, Source, touched};
 use crate::span::{Body, StoredSpan};
 
-/// Extents are read together, with the bytes between them, up to this length.
+/// Maximum length of a coalesced read, including the bytes between its extents.
 const JOINED_BYTES_MAX: u32 = 8 << 20;
 
-/// Bytes of one span, counted from its beginning.
+/// A byte range of one span, relative to the start of the span.
 #[derive(Debug, Clone)]
 pub struct SpanRange {
-    /// The file that has the span.
+    /// The file that the span belongs to.
     pub file: InodeId,
     pub span: Arc<StoredSpan>,
     pub range: Range<u32>,
 }
 
-/// Bytes of a file that are stored in one place, or not at all.
+/// A range of a file that is either stored contiguously or is a hole.
 #[derive(Debug, Clone)]
 pub enum Extent {
     Hole(u64),
@@ -49,12 +49,12 @@ struct Search<'a> {
     catalog: &'a mut Catalog,
     extents: Vec<Extent>,
     needs: Needs,
-    /// How many more extents are wanted. A range that needs something counts as one.
+    /// Number of extents that are still wanted. A range with missing metadata counts as one extent.
     room: usize,
 }
 
 impl Catalog {
-    /// The first extents of these ranges of files, in order, and at most `limit`.
+    /// Returns the first extents of the given file ranges, in order, up to `limit` extents.
     pub fn extents(&mut self, ranges: &[(InodeId, Range<u64>)], limit: usize) -> Result<Vec<Extent>, Lack> {
         let mut search = Search { catalog: self, extents: Vec::new(), needs: Needs::default(), room: limit };
         for (file, range) in ranges {
@@ -111,15 +111,16 @@ impl Search<'_> {
     }
 }
 
-/// One read of a span for several extents.
+/// A single read of a span that serves several extents.
 #[derive(Debug)]
 pub struct SpanRead {
     pub bytes: SpanRange,
-    /// The index of each extent, and its bytes of the span.
+    /// The index of each extent, and its range in the span.
     extents: Vec<(usize, Range<u32>)>,
 }
 
-/// The reads that bring the stored extents. Those that may share a cell are read together, so that it is fetched once.
+/// Returns the reads that fetch the stored extents. Extents that may share a cell are read together, so that
+/// the cell is fetched only once.
 pub fn reads(extents: &[Extent]) -> Vec<SpanRead> {
     let mut stored =
         extents.iter().enumerate().filter_map(|(n, extent)| Some((n, extent.stored()?))).collect::<Vec<_>>();
@@ -150,10 +151,10 @@ fn cell_bytes(span: &StoredSpan) -> u32 {
 }
 
 impl SpanRead {
-    /// Gives each extent its part of what was read. `contents` has an element for each extent.
+    /// Distributes the bytes that were read to the extents. `contents` has one element per extent.
     pub fn distribute(&self, read: &[Bytes], contents: &mut [Vec<Bytes>]) {
         let used: usize = self.extents.iter().map(|(_, range)| range.len()).sum();
-        // A slice keeps all that was fetched with it in memory.
+        // A slice keeps its whole buffer alive, so copy the bytes if only a small part is used.
         let is_sparse = used * 2 < self.bytes.range.len().max(cell_bytes(&self.bytes.span) as usize);
         let mut start = self.bytes.range.start as usize;
         for bytes in read {

@@ -1,7 +1,7 @@
 //! Counts the holes of a new file with pieces, for `du` in a mount.
 //!
-//! Each file records its count. A new version subtracts the holes that it overwrites, so the work grows with the change and not with
-//! the file. A source without holes costs nothing.
+//! Each file records its count. A new version subtracts the holes that it overwrites, so the work grows with
+//! the change and not with the file. A source without holes costs nothing.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -10,13 +10,14 @@ use eggs_proto::InodeId;
 
 use super::{Catalog, Extent, Lack, Piece, Source};
 
-/// Extents that one search visits. What lies beyond them counts as data of the new file.
+/// Maximum number of extents that one search visits. Anything beyond them counts as data in the new file.
 const SEARCHED_MAX: usize = 1 << 16;
 
 type FileRange = (InodeId, Range<u64>);
 
 impl Catalog {
-    /// The holes in `pieces`, outside the file's own spans and the `copies` that go there.
+    /// Returns the number of hole bytes in `pieces`, excluding the file's own spans and the `copies` that are
+    /// appended to them.
     pub(super) fn hole_bytes(&mut self, pieces: &[Piece], copies: &[FileRange]) -> Result<u64, Lack> {
         let mut zeros = 0;
         let mut borrowed: BTreeMap<InodeId, Vec<FileRange>> = BTreeMap::new();
@@ -34,7 +35,8 @@ impl Catalog {
         Ok(zeros + self.holes_without(holes, copies)?)
     }
 
-    /// Searches the ranges or the gaps between them, whichever are shorter.
+    /// Returns the number of hole bytes in `ranges` of `file`. Searches either the ranges or the gaps between
+    /// them, whichever are shorter.
     fn borrowed_holes(&mut self, file: InodeId, ranges: &[FileRange]) -> Result<u64, Lack> {
         let known = self.file(file, 0)?;
         let holes = known.hole_bytes;
@@ -47,7 +49,7 @@ impl Catalog {
         }
     }
 
-    /// What is left of `holes` without those in `ranges`.
+    /// Returns `holes` minus the hole bytes in `ranges`.
     fn holes_without(&mut self, holes: u64, ranges: &[FileRange]) -> Result<u64, Lack> {
         if holes == 0 {
             return Ok(0);
@@ -65,7 +67,7 @@ fn length(ranges: &[FileRange]) -> u64 {
     ranges.iter().map(|(_, range)| range.end - range.start).sum()
 }
 
-/// The rest of a file. `None` if the ranges overlap or are out of order.
+/// Returns the parts of a file outside `ranges`, or `None` if the ranges overlap or are out of order.
 fn gaps(file: InodeId, size: u64, ranges: &[FileRange]) -> Option<Vec<FileRange>> {
     let starts = [0].into_iter().chain(ranges.iter().map(|(_, range)| range.end));
     let ends = ranges.iter().map(|(_, range)| range.start).chain([size]);

@@ -1,7 +1,8 @@
-//! The order of the requests that publish a file with pieces (CL-33).
+//! The sequence of requests that publishes a file with pieces (CL-33).
 //!
-//! The file lists its lenders of other shards, then those shards lend, and only then do pieces name them. So a writer that dies at
-//! any point leaves no loan that is not listed, and no piece without its loan. An unanswered step can be sent again, except `Add`.
+//! First the file lists its lenders on other shards, then those shards grant the loans, and only then do
+//! pieces refer to the lenders. A writer that dies at any point therefore leaves no unlisted loan, and no
+//! piece without its loan. Every unanswered step except `Add` can be retried.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,34 +12,34 @@ use eggs_proto::{InodeId, ShardId, pb};
 use super::{Piece, Plan, between, total};
 use crate::crc::Crc;
 
-/// Pieces in one request, which also has room for their loans.
+/// Maximum number of pieces per request, which leaves space for their loans.
 const PAGE_PIECES: usize = WRITE_PIECES_MAX / 2;
 
-/// The next request.
+/// The next request to send.
 #[derive(Debug, Clone)]
 pub enum LendingStep {
-    /// `StartEden` or `ExtendEden` with these `lenders`; then [`Lending::listed`].
+    /// Send `StartEden` or `ExtendEden` with these `lenders`, then call [`Lending::listed`].
     List(Vec<u64>),
-    /// `Lend` of these files, to their shard; then [`Lending::lent`].
+    /// Send `Lend` for these files to their shard, then call [`Lending::lent`].
     Lend(ShardId, Vec<u64>),
-    /// `ExtendEden`, after or with the last certification; then [`Lending::added`].
+    /// Send `ExtendEden`, with or after the last certification, then call [`Lending::added`].
     Add(pb::NewPieces),
-    /// `LinkEden`, or `PutSmall` if nothing was sent before.
+    /// Send `LinkEden`, or `PutSmall` if nothing has been sent before.
     Link(pb::NewPieces),
 }
 
-/// A file that the writer has named as a source was purged.
+/// Error returned when a file that the writer specified as a source has been purged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("a file from which it takes bytes is gone")]
 pub struct LenderGone;
 
-/// The publication of a plan whose copies are made.
+/// State machine that publishes a plan whose copies have been made.
 #[derive(Debug)]
 pub struct Lending {
     plan: Plan,
-    /// That of the new file.
+    /// The shard of the new file.
     shard: ShardId,
-    /// How many of the plan's pieces the shard has.
+    /// Number of the plan's pieces that the shard has received.
     added: usize,
     is_listed: bool,
     receipts: BTreeMap<InodeId, pb::Receipt>,
@@ -49,7 +50,7 @@ impl Lending {
         Lending { plan, shard, added: 0, is_listed: false, receipts: BTreeMap::new() }
     }
 
-    /// The size and CRC of the file.
+    /// Returns the size and CRC of the new file.
     pub fn sum(&self) -> Crc {
         total(&self.plan.pieces)
     }
@@ -58,7 +59,7 @@ impl Lending {
         pieces.iter().filter_map(Piece::lender).filter(|lender| lender.shard() != self.shard).collect()
     }
 
-    /// It stays the same until its answer is reported.
+    /// Returns the next request to send. The result stays the same until the reply is reported.
     pub fn step(&self) -> LendingStep {
         let rest = &self.plan.pieces[self.added..];
         let mut unlent = self.foreign_lenders(rest);
@@ -87,7 +88,7 @@ impl Lending {
         self.is_listed = true;
     }
 
-    /// Takes the answer to a `Lend` of `lenders`. After an error, call [`Lending::refused`].
+    /// Handles the reply to a `Lend` of `lenders`. If this fails, call [`Lending::refused`].
     pub fn lent(&mut self, lenders: &[u64], reply: pb::LendReply) -> Result<(), LenderGone> {
         self.receipts.extend(reply.receipts.into_iter().map(|receipt| (InodeId(receipt.lender), receipt)));
         let has_all = lenders.iter().all(|&lender| self.receipts.contains_key(&InodeId(lender)));
@@ -98,8 +99,9 @@ impl Lending {
         self.added += PAGE_PIECES;
     }
 
-    /// A lender is gone: a step was refused with `NoLender`, or a copy could not be read. That happens if a source was restriped since
-    /// the catalog got its pieces. The rest of the file is then borrowed from the sources themselves.
+    /// Handles a missing lender, which shows as a step rejected with `NoLender` or as a copy that could not
+    /// be read. This happens if a source was restriped after the catalog fetched its pieces. The rest of the
+    /// file is then borrowed directly from the sources.
     pub fn refused(&mut self) -> Result<(), LenderGone> {
         let direct = std::mem::take(&mut self.plan.direct);
         if direct.is_empty() {

@@ -1,10 +1,13 @@
-//! Decides what a new file borrows, from which files, and what it copies (CL-32). Three rules keep a long line of versions cheap:
+//! Decides which bytes a new file borrows, from which files, and which bytes it copies (CL-32). Three rules
+//! keep a long series of versions cheap:
 //!
-//! 1. **Lists of pieces merge like the digits of a binary counter.** A file takes over the pieces of its lender if they are about as
-//!    few as its own. So lists double along a chain, and a read passes a logarithmic number of files. No contents move.
-//! 2. **Bytes are copied only into a file that gathers [`Limits::gather`] times as many.** So a read opens few files, and a byte is
-//!    copied two or three times at most.
-//! 3. **A file that keeps too many replaced bytes alive is stored anew**: by its writer if it is small, else by the janitor.
+//! 1. **Piece lists merge like the digits of a binary counter.** A file takes over the pieces of its lender
+//!    if the lender has about as few pieces as the file itself. Lists therefore double in length along a
+//!    chain, and a read passes through a logarithmic number of files. No contents are moved.
+//! 2. **Bytes are only copied into a file that gathers [`Limits::gather`] times as many.** A read therefore
+//!    opens few files, and a byte is copied at most two or three times.
+//! 3. **A file that keeps too many replaced bytes alive is rewritten**: by its writer if it is small, and
+//!    otherwise by the janitor.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
@@ -19,32 +22,34 @@ use super::{
 };
 use crate::crc::Crc;
 
-/// Parts whose cut cells are asked for together.
+/// Number of parts whose missing cells are requested in one batch.
 const PARTS_AT_ONCE: usize = 512;
-/// What a version is counted to keep beside its new bytes: its rows.
+/// Fixed overhead that each version is charged in addition to its new bytes, for its metadata rows.
 const VERSION_BYTES: u64 = 256;
 
-/// A file with pieces has at most this much inline. Every version is kept for a while, and pages of databases would fill the metadata.
+/// Maximum number of inline bytes in a file with pieces. Every version is kept for a while, so storing
+/// database pages inline would fill the metadata.
 pub const INLINE_CHANGE_BYTES_MAX: usize = 1024;
 
-/// The thresholds of the planner. docs/internals/adr/0045 has the figures behind the defaults.
+/// The planner's thresholds. See docs/internals/adr/0045 for the measurements behind the defaults.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// A file that would borrow at most this many bytes copies them.
+    /// A file that would borrow at most this many bytes copies them instead.
     pub small_bytes: u64,
-    /// Fewer zeros are stored like other bytes.
+    /// Minimum length of a hole. Shorter runs of zeros are stored like other bytes.
     pub hole_bytes_min: u64,
-    /// The factor of rule 2.
+    /// Bytes are only copied into a file that gathers this many times as many bytes (rule 2).
     pub gather: u64,
-    /// A writer copies at most this much for rules 2 and 3.
+    /// Maximum number of bytes that a writer copies for rules 2 and 3.
     pub copy_bytes_max: u64,
-    /// A file may keep this many times its size alive, …
+    /// A file may keep this multiple of its size alive, plus `keeps_slack_bytes`, before it is rewritten.
     pub keeps_factor: u64,
-    /// … and this much more.
+    /// Bytes that a file may keep alive in addition to `keeps_factor` times its size.
     pub keeps_slack_bytes: u64,
-    /// Lists merge up to this length.
+    /// Maximum length of a merged piece list.
     pub merged_pieces_max: usize,
-    /// Rule 3 also holds for a chain of half this length. The writer of a longer one copies all, because the janitor is behind.
+    /// Maximum length of a chain of lenders. At half this length, the file is rewritten as in rule 3. Beyond
+    /// the full length, the writer copies everything, because the janitor has fallen behind.
     pub depth_max: u32,
 }
 
@@ -65,39 +70,40 @@ impl Default for Limits {
 
 #[derive(Debug)]
 enum Part {
-    /// The own spans between two positions.
+    /// The bytes between two positions in the file's own spans.
     Own(Crc, Crc),
     Zeros(u64),
     Borrowed(InodeId, Range<u64>),
 }
 
-/// What a new file consists of, in order. Each call takes `own`: all that the writer has put into the file's own spans so far.
+/// Describes the parts of a new file, in order. Each method takes `own`, the length and CRC of everything
+/// that the writer has put into the file's own spans so far.
 #[derive(Debug, Default)]
 pub struct Recipe {
     limits: Limits,
-    /// They become `pieces` once their CRCs are known.
+    /// Parts whose CRCs are not known yet. Once they are, the parts move to `pieces`.
     parts: VecDeque<Part>,
     pieces: Vec<Piece>,
     own: Crc,
     sources: BTreeSet<InodeId>,
-    /// The marked files that were asked for again.
+    /// Lenders marked for restriping whose metadata has already been refetched.
     refreshed: BTreeSet<InodeId>,
-    /// Rule 1 adds no lender that is outside one of these.
+    /// Rule 1 does not add a lender that is outside any of these areas.
     areas: Vec<u64>,
 }
 
-/// The pieces of a new file.
+/// The planned pieces of a new file.
 #[derive(Debug)]
 pub struct Plan {
     pub(super) pieces: Vec<Piece>,
-    /// The same contents, borrowed only from the files that the writer has named.
+    /// The same contents as `pieces`, but borrowed only from the files that the writer specified.
     pub(super) direct: Vec<Piece>,
     copies: Vec<(InodeId, Range<u64>)>,
-    /// The own spans, with the copies.
+    /// Length and CRC of the file's own spans, including the copies.
     own: Crc,
     pub(super) keeps: u64,
     pub(super) restripe: bool,
-    /// Without those in the own spans, which the shard counts.
+    /// Number of hole bytes, excluding holes in the file's own spans, which the shard counts.
     pub(super) hole_bytes: u64,
 }
 
@@ -106,22 +112,24 @@ impl Recipe {
         Recipe { limits, ..Recipe::default() }
     }
 
-    /// Keeps lenders outside these areas out of the plan, because the shard would close the file until the janitor has come (AR-5).
+    /// Keeps lenders outside `areas` out of the plan, because the shard would otherwise deny access to the
+    /// file until the janitor has processed it (AR-5).
     pub fn keep_within(&mut self, areas: Vec<u64>) {
         self.areas = areas;
     }
 
-    /// Whether the file's own spans are all of it, so that it needs no plan.
+    /// Returns whether the file consists only of its own spans, and so needs no plan.
     pub fn is_empty(&self) -> bool {
         self.parts.is_empty() && self.pieces.is_empty()
     }
 
-    /// How many more ranges or holes fit, each with own bytes around it. A plan that fails halfway needs room, too.
+    /// Returns how many more ranges or holes fit, assuming that each is surrounded by own bytes. Also
+    /// reserves space for a plan that fails halfway.
     fn room(&self) -> usize {
         PIECES_MAX.saturating_sub(self.limits.merged_pieces_max + self.parts.len() + 2) / 2
     }
 
-    /// Appends a hole. False: the writer must store it.
+    /// Appends a hole. Returns false if the writer must store the zeros instead.
     #[must_use]
     pub fn zeros(&mut self, own: Crc, length: u64) -> bool {
         let fits = length >= self.limits.hole_bytes_min.max(1) && self.room() > PIECES_MAX / 8;
@@ -132,7 +140,8 @@ impl Recipe {
         fits
     }
 
-    /// Appends a range of a file of `size` bytes. False: the writer must copy it.
+    /// Appends a range of `file`, which has `size` bytes. Returns false if the writer must copy the range
+    /// instead.
     #[must_use]
     pub fn borrow(&mut self, own: Crc, file: InodeId, size: u64, range: Range<u64>) -> bool {
         if let Some(Part::Borrowed(last, before)) = self.parts.back_mut()
@@ -141,7 +150,8 @@ impl Recipe {
             before.end = range.end;
             return true;
         }
-        // The last pieces go to ranges so long that such pieces would reach to the end of the source.
+        // When few pieces are left, only accept ranges so long that the remaining pieces, at this length
+        // each, would reach the end of the source.
         let reach = (range.end - range.start).saturating_mul(self.room() as u64);
         let fits = !range.is_empty()
             && (self.room() > PIECES_MAX / 8 || reach >= size - range.start)
@@ -154,14 +164,14 @@ impl Recipe {
         fits
     }
 
-    /// Appends the own bytes since the last call.
+    /// Appends the bytes that were added to the file's own spans since the last call.
     fn end(&mut self, own: Crc) {
         if own.length > self.own.length {
             self.parts.push_back(Part::Own(std::mem::replace(&mut self.own, own), own));
         }
     }
 
-    /// Ends the file and plans it.
+    /// Finishes the recipe and computes the plan for the file.
     pub fn plan(&mut self, own: Crc, catalog: &mut Catalog) -> Result<Plan, Lack> {
         self.end(own);
         self.find_sums(catalog)?;
@@ -170,7 +180,8 @@ impl Recipe {
         let size = total(&self.pieces).length;
         let borrowed: u64 = lent_bytes(&self.pieces).iter().map(|(bytes, _)| bytes).sum();
         let merged = self.merged(catalog)?;
-        // Only the version that reaches this depth is marked, not those that follow before the janitor comes.
+        // Mark only the version that reaches this depth, and not the versions that follow before the janitor
+        // has processed it.
         let is_deep = [depth(&self.pieces), depth(&merged)] == [limits.depth_max / 2; 2];
         let is_due = is_deep
             || keeps > size.saturating_mul(limits.keeps_factor).saturating_add(limits.keeps_slack_bytes);
@@ -211,7 +222,8 @@ impl Recipe {
         Ok(())
     }
 
-    /// The new bytes, and what the sources keep. Copies are not counted, because they take the place of their lenders.
+    /// Returns the bytes that the new file keeps alive: its new bytes plus whatever its sources keep. Copies
+    /// are not counted, because they replace their lenders.
     fn keeps(&self, catalog: &mut Catalog) -> Result<u64, Lack> {
         self.sources.iter().try_fold(self.own.length + VERSION_BYTES, |keeps, &source| {
             let known = catalog.file(source, 0)?;
@@ -220,7 +232,7 @@ impl Recipe {
         })
     }
 
-    /// Rule 1.
+    /// Returns the pieces after merging in the piece lists of lenders (rule 1).
     fn merged(&mut self, catalog: &mut Catalog) -> Result<Vec<Piece>, Lack> {
         let mut pieces = self.pieces.clone();
         for _ in 0..HOPS_MAX {
@@ -232,12 +244,13 @@ impl Recipe {
                 pieces.iter().filter(|piece| is_lent(piece)).map(Piece::in_source).collect::<Vec<_>>();
             let known = catalog.file(lender, ranges.iter().map(|range| range.end).max().unwrap_or(0))?;
             if known.depth == 0 {
-                // It has been restriped.
+                // The lender has been restriped.
                 pieces.iter_mut().filter(|piece| is_lent(piece)).for_each(|piece| piece.depth = 0);
                 continue;
             }
             if known.composition.is_some_and(|sums| sums.restripe) {
-                // The chain ends here once the janitor has come, which may have happened.
+                // The chain ends at this lender once the janitor has restriped it. That may already have
+                // happened, so refetch it once.
                 if !self.refreshed.insert(lender) {
                     break;
                 }
@@ -264,7 +277,7 @@ impl Recipe {
         Ok(pieces)
     }
 
-    /// Rule 2: the lenders whose bytes are copied.
+    /// Returns the lenders whose bytes are copied (rule 2).
     fn gathered(&self, pieces: &[Piece]) -> BTreeSet<InodeId> {
         let lent = lent_bytes(pieces);
         let mut copied = 0;
@@ -296,7 +309,7 @@ impl Recipe {
     }
 }
 
-/// Replaces the pieces of one lender by what that lender has there.
+/// Replaces the pieces that are borrowed from one lender by that lender's own pieces for the same ranges.
 fn take_over(pieces: &[Piece], is_lent: impl Fn(&Piece) -> bool, of_lender: &[Piece]) -> Vec<Piece> {
     let mut merged = Vec::new();
     for piece in pieces {
@@ -306,7 +319,8 @@ fn take_over(pieces: &[Piece], is_lent: impl Fn(&Piece) -> bool, of_lender: &[Pi
         }
         for mut part in between(of_lender, piece.before, piece.before.then(piece.sum)) {
             if part.source == Source::Own {
-                // By its contents, which stay if the lender is restriped.
+                // Refer to the lender's contents rather than its spans, because the contents stay the same if
+                // it is restriped.
                 part = Piece { source: piece.source, before: part.start, depth: 0, ..part };
             }
             push(&mut merged, part);
@@ -316,17 +330,18 @@ fn take_over(pieces: &[Piece], is_lent: impl Fn(&Piece) -> bool, of_lender: &[Pi
 }
 
 impl Plan {
-    /// The ranges that the writer must append to the file's own spans, in this order.
+    /// Returns the ranges that the writer must append to the file's own spans, in order.
     pub fn copies(&self) -> &[(InodeId, Range<u64>)] {
         &self.copies
     }
 
-    /// Checks the own spans after the copies.
+    /// Verifies the length and CRC of the file's own spans after the copies have been appended.
     pub fn check(&self, own: Crc) -> Result<(), PieceError> {
         if own == self.own { Ok(()) } else { Err(PieceError::Copied) }
     }
 
-    /// The contents, if `own` has all of them. A writer that has sent nothing yet stores these instead, and needs no pieces.
+    /// Returns the file's contents if `own` contains all of them. A writer that has not sent anything yet
+    /// stores these contents instead, and needs no pieces.
     pub fn plain(&self, own: &[u8]) -> Option<BytesMut> {
         let is_all = own.len() as u64 == self.own.length
             && self.pieces.iter().all(|piece| piece.source == Source::Own);

@@ -1,4 +1,5 @@
-//! The CRC of a file up to any offset. It follows from those of pieces, spans and cells; only a cut inside a cell reads that cell.
+//! Computes the CRC of a file up to any offset from the CRCs of its pieces, spans and cells. Data is only
+//! read if the offset is inside a cell, and then only that cell.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,22 +11,24 @@ use super::{Catalog, HOPS_MAX, Lack, Need, PieceError, Source, SpanRange, touche
 use crate::crc::{Crc, join};
 use crate::span::{Body, StoredSpan};
 
-/// The CRC up to each page of a cell that was read is remembered, because databases will cut there next.
+/// Size of a page. When a cell is read, the CRC up to each of its pages is cached, because databases are
+/// likely to split the file there next.
 const PAGE_BYTES: u64 = 4096;
 
-/// A cell that must be read, because the CRC of a part of it is needed.
+/// A cell that must be read because the CRC of a part of it is needed.
 #[derive(Debug, Clone)]
 pub struct CutCell {
     pub bytes: SpanRange,
-    /// The file's spans before the cell.
+    /// Length and CRC of the file's spans before the cell.
     pub(super) before: Crc,
     pub(super) cuts: BTreeSet<u64>,
-    /// Offsets in the spans mean something else once the file has lost its pieces.
+    /// Whether the file had pieces when the cell was requested. Offsets in the spans change their meaning
+    /// once a file loses its pieces.
     has_pieces: bool,
 }
 
 impl Catalog {
-    /// The CRC of the first `length` bytes of a file.
+    /// Returns the CRC of the first `length` bytes of a file.
     pub fn sum(&mut self, file: InodeId, length: u64) -> Result<Crc, Lack> {
         self.sum_after(0, file, length)
     }
@@ -49,7 +52,7 @@ impl Catalog {
         }))
     }
 
-    /// Adds the answer to [`Need::Cell`]: all of [`CutCell::bytes`].
+    /// Adds the data for a [`Need::Cell`]. `bytes` must cover all of [`CutCell::bytes`].
     pub fn add_cell(&mut self, cell: CutCell, bytes: &[u8]) {
         let known = self.files.get_mut(&cell.bytes.file);
         let Some(known) = known.filter(|known| known.composition.is_some() == cell.has_pieces) else {
@@ -77,7 +80,7 @@ impl Catalog {
 }
 
 impl KnownFile {
-    /// The CRC of the first `length` bytes of the spans, which have more.
+    /// Returns the CRC of the first `length` bytes of the file's spans, which must be longer than that.
     fn sum_of_spans(&mut self, file: InodeId, length: u64) -> Result<Crc, Lack> {
         if let Some(&crc) = self.cuts.get(&length).or(self.pages.get(&length)) {
             return Ok(Crc::new(crc, length));
@@ -90,7 +93,7 @@ impl KnownFile {
             }
             let span = self.span(file, before.length)?;
             if span.offset != before.length {
-                // The file was restriped, and is cut elsewhere now.
+                // The file was restriped, and its span boundaries have changed.
                 self.span_ends.clear();
                 self.spans.clear();
             } else if length < span.end() {

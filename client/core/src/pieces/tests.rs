@@ -1,4 +1,5 @@
-//! Lines of versions in a model of the shards: their bytes against a `Vec`, and what 10,000 changes cost.
+//! Tests series of versions against a model of the shards. Compares their bytes with a `Vec`, and measures
+//! the cost of 10,000 changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -52,7 +53,7 @@ fn inline(bytes: &[u8], span_bytes: usize) -> Vec<pb::Span> {
     bytes.chunks(span_bytes).enumerate().map(span).collect()
 }
 
-/// They stand for contents that are only counted.
+/// Returns spans of zeros, which stand in for contents whose size is all that matters.
 fn zeros(length: u64) -> Vec<pb::Span> {
     let span = |offset: u64| {
         let size = (length - offset).min(DEFAULT_SPAN_BYTES.into());
@@ -68,7 +69,7 @@ struct Shards {
 }
 
 impl Shards {
-    /// Files take turns on three shards.
+    /// Returns the shard for the next file. Files rotate over three shards.
     fn next_shard(&self) -> ShardId {
         ShardId((self.made % 3) as _)
     }
@@ -80,7 +81,8 @@ impl Shards {
         inode
     }
 
-    /// Replies have about half of what is left, so that pages are needed. `None`: the file is gone.
+    /// Fulfils one need of the catalog. Each reply has about half of the remaining items, to force paging.
+    /// Returns `None` if the file no longer exists.
     fn supply(&self, catalog: &mut Catalog, need: &Need) -> Option<Result<(), PieceError>> {
         let found = self.files.get(&need.file())?;
         let composition = found.composition();
@@ -119,7 +121,7 @@ impl Shards {
         })
     }
 
-    /// `Err(None)`: a file is gone.
+    /// Runs a query, supplying metadata until it completes. Returns `Err(None)` if a file no longer exists.
     fn ask<T>(
         &self,
         catalog: &mut Catalog,
@@ -161,7 +163,7 @@ impl Shards {
         Ok(contents.concat().concat())
     }
 
-    /// Checks CL-33.
+    /// Publishes a file, and checks the order of the requests (CL-33).
     fn publish(&mut self, mut lending: Lending, spans: Vec<pb::Span>) -> InodeId {
         let mut listed = Vec::new();
         let mut added = Vec::new();
@@ -206,7 +208,7 @@ impl Shards {
         }
     }
 
-    /// Purges all that these files do not keep alive.
+    /// Purges every file that the files in `next` do not keep alive.
     fn keep(&mut self, mut next: Vec<InodeId>) {
         let mut all = std::mem::take(&mut self.files);
         while let Some(inode) = next.pop() {
@@ -232,7 +234,8 @@ const TINY: Limits = Limits {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(40))]
 
-    /// Each change replaces a range by new bytes, a hole or a range of an earlier version. The writer's catalog goes stale.
+    /// Each change replaces a range by new bytes, a hole or a range of an earlier version. The writer's
+    /// catalog goes stale.
     #[test]
     fn versions_have_their_bytes_while_others_are_restriped_and_purged(
         changes in prop::collection::vec((0..6u8, any::<u16>(), 0..30usize, 1..40usize, any::<u8>()), 1..80),
@@ -316,18 +319,18 @@ fn a_file_with_too_many_changes_still_borrows_its_long_ranges() {
     assert!(recipe.borrow(Crc::new(0, 100_000), file, size, 1_000_000..size));
 }
 
-/// What a line of versions has cost.
+/// The cost of a series of versions.
 #[derive(Debug, Default)]
 struct Cost {
-    /// For each change: blocks with their parity, and three copies of rows.
+    /// Mean bytes written per change: blocks with their parity, plus three copies of the metadata rows.
     written_bytes: u64,
     pieces_mean: u64,
     depth_max: u32,
-    /// The most files that a reader of a whole version opens, of the versions that were tried.
+    /// Maximum number of files that a reader of a whole version opens, over the sampled versions.
     opened_max: usize,
-    /// The most files in the writer's catalog.
+    /// Maximum number of files in the writer's catalog.
     cached_max: usize,
-    /// What the last version keeps alive, in percent of its size.
+    /// Bytes that the last version keeps alive, as a percentage of its size.
     kept_percent: u64,
 }
 
@@ -343,7 +346,8 @@ fn disk_bytes(file: &File, rules: &Rules) -> u64 {
     (file.spans.iter().map(span_bytes).sum::<usize>() + 3 * ROW_BYTES * rows) as u64
 }
 
-/// Writes `length` bytes 10,000 times: at the end of a file that begins empty, else at random multiples of `length`.
+/// Measures 10,000 writes of `length` bytes. They are appends if the file starts empty, and otherwise go to
+/// random multiples of `length`.
 fn cost(limits: Limits, first_size: u64, length: u64) -> Cost {
     const CHANGES: u64 = 10_000;
     let mut shards = Shards::default();
@@ -388,7 +392,7 @@ fn cost(limits: Limits, first_size: u64, length: u64) -> Cost {
     Cost { written_bytes: cost.written_bytes / CHANGES, pieces_mean: cost.pieces_mean / CHANGES, ..cost }
 }
 
-/// CL-32. `EGGS_TEST_GATHER` tries another factor.
+/// Asserts the cost bounds of CL-32. Set `EGGS_TEST_GATHER` to try another value of `Limits::gather`.
 fn assert_cheap(first_size: u64, length: u64, written_bytes_max: u64) {
     let gather = std::env::var("EGGS_TEST_GATHER").map_or(Limits::default().gather, |n| n.parse().unwrap());
     let cost = cost(Limits { gather, ..Limits::default() }, first_size, length);

@@ -1,5 +1,5 @@
-//! A file that its writer has just published. The writer knows its pieces and has its own bytes, so neither a read nor the next version
-//! needs a request.
+//! Caches a file that this client has just published. The writer knows the file's pieces and has its own
+//! bytes, so neither a read nor the next version needs a request.
 
 use std::sync::Arc;
 
@@ -14,10 +14,11 @@ use crate::encode::is_zero;
 use crate::layout::Rules;
 use crate::span::{Body, StoredSpan};
 
-/// The own bytes are kept as inline spans of this length, because a read or a cut sums a whole span.
+/// Length of the inline spans in which the file's own bytes are cached. It is limited because every read or
+/// split checksums a whole span.
 const PART_BYTES: usize = 64 << 10;
 
-/// The bytes of a file's own spans, and the rules by which they were stored.
+/// The bytes of a file's own spans, and the rules under which they were stored.
 #[derive(Debug)]
 pub(super) struct Written {
     parts: Vec<Arc<StoredSpan>>,
@@ -45,7 +46,7 @@ impl Written {
         sums.reduce(Crc::then).unwrap_or_default()
     }
 
-    /// The part that has a byte of the own spans.
+    /// Returns the part that contains the byte at `offset` of the file's own spans.
     pub fn part(&self, offset: u64) -> Option<&Arc<StoredSpan>> {
         self.parts.get(usize::try_from(offset).ok()? / PART_BYTES).filter(|part| offset < part.end())
     }
@@ -56,8 +57,8 @@ impl Written {
 }
 
 impl Catalog {
-    /// Adds a file that was published with `sum`. `own` has all bytes of its own spans. Returns false, and adds nothing, if that and
-    /// `pieces` are not the whole file.
+    /// Adds a file that was published with the size and CRC `sum`. `own` contains all bytes of its own spans.
+    /// Returns false and adds nothing if `own` and `pieces` do not make up the whole file.
     #[must_use]
     pub fn add_written(
         &mut self,
@@ -66,7 +67,7 @@ impl Catalog {
         pieces: Option<&pb::NewPieces>,
         rules: Arc<Rules>,
     ) -> bool {
-        // The cluster may have these as a hole.
+        // The cluster may have stored these zeros as a hole.
         if !own.is_empty() && is_zero(own) {
             return false;
         }
@@ -92,7 +93,7 @@ impl Catalog {
         true
     }
 
-    /// About the memory that it takes.
+    /// Returns the approximate memory use of the catalog.
     pub fn bytes(&self) -> usize {
         let of_file = |known: &KnownFile| {
             let sums = known.span_ends.len() + known.cuts.len() + known.pages.len();

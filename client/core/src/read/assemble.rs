@@ -1,4 +1,4 @@
-//! The end of a read: puts together the cells that came and those computed from them (CL-1).
+//! The final step of a read: assembles the fetched cells and the cells reconstructed from them (CL-1).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -12,7 +12,8 @@ use crate::layout::Layout;
 use crate::span::Body;
 
 impl ReadSpan {
-    /// Whether a read that is done has computed cells from others. Reading another copy of a mirror does not count.
+    /// Returns whether a completed read reconstructed any cells. Reading another copy of a mirror does not
+    /// count.
     pub fn has_reconstructed(&self) -> bool {
         let Body::Blocks { layout, .. } = self.span.body else { return false };
         let lacks = |stripe, block| !matches!(self.cells[self.at(layout, stripe, block)], Cell::Have(_));
@@ -40,7 +41,7 @@ impl ReadSpan {
         Ok(bytes)
     }
 
-    /// Which bytes of a cell are wanted.
+    /// Returns the range of bytes that is wanted from a cell.
     fn wanted_of(&self, layout: Layout, stripe: usize, column: usize) -> Range<usize> {
         match self.target {
             Target::Block(_) => 0..layout.cell_size(),
@@ -52,7 +53,7 @@ impl ReadSpan {
         }
     }
 
-    /// The cells of `columns` that are not there.
+    /// Reconstructs the cells in `columns` that were not fetched.
     fn rebuild(
         &self,
         layout: Layout,
@@ -84,7 +85,7 @@ impl ReadSpan {
         let Body::Blocks { blocks, .. } = &self.span.body else { return Err("no blocks".to_owned()) };
         let mut cells = BTreeMap::new();
         for (n, cell) in wanted.into_iter().zip(rebuilt) {
-            // CL-1: the CRCs of the metadata have the last word.
+            // CL-1: the CRCs in the metadata are authoritative.
             if Crc::of(&cell).value != blocks[n].cell_crcs[stripe] {
                 return Err(format!(
                     "stripe {stripe}: what was rebuilt of block {n} is not what was written"
@@ -96,7 +97,7 @@ impl ReadSpan {
     }
 }
 
-/// Removes and returns the next `length` bytes of the pieces. Copies them only if they are not in one piece.
+/// Removes and returns the next `length` bytes from `pieces`. Copies them only if they span several pieces.
 pub fn take_bytes(pieces: &mut VecDeque<Bytes>, length: usize) -> Bytes {
     while pieces.front().is_some_and(Bytes::is_empty) {
         pieces.pop_front();

@@ -1,8 +1,9 @@
-//! Reads a few bytes of a span without the rest of their cells (CL-34).
+//! Reads a few bytes of a span without fetching the rest of their cells (CL-34).
 //!
-//! The block service sends the bytes with the CRCs of what the cell has before and after them. CRCs combine, so the three must give the
-//! cell's CRC in the metadata. If the service is slow, the same range of other cells stands in ([`Substitutes`]). If anything is wrong,
-//! the driver reads whole cells with [`super::ReadSpan`], which finds out why.
+//! The block service sends the bytes together with the CRCs of the cell's bytes before and after them.
+//! Combined, the three CRCs must equal the cell's CRC in the metadata. If the service is slow, the same range
+//! of other cells is used instead ([`Substitutes`]). If anything is wrong, the driver reads whole cells with
+//! [`super::ReadSpan`], which determines the cause.
 
 use std::ops::Range;
 
@@ -24,18 +25,19 @@ pub struct CellPart {
     cell_crc: u32,
 }
 
-/// Parts of other cells of a stripe, from which a part follows.
+/// Parts of the other cells of a stripe, from which a missing part can be reconstructed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Substitutes {
-    /// One copy of a mirror, or one cell more than the code needs.
+    /// The parts to fetch: one copy for a mirror, or otherwise one cell more than the erasure code needs.
     pub parts: Vec<CellPart>,
     layout: Layout,
-    /// The block that they stand in for.
+    /// Index of the block that the parts substitute for.
     index: usize,
 }
 
 impl CellPart {
-    /// The parts of a range inside the span, in order. Of mirrors it takes a good one if there is one. `None`: whole cells are about as cheap.
+    /// Returns the cell parts that cover `range` of the span, in order, preferring a healthy copy of a
+    /// mirror. Returns `None` if reading whole cells is about as cheap.
     pub fn plan(
         span: &StoredSpan,
         range: Range<u32>,
@@ -44,7 +46,7 @@ impl CellPart {
     ) -> Option<Vec<CellPart>> {
         let Body::Blocks { layout, blocks } = &span.body else { return None };
         let cell_size = layout.cell_size() as u32;
-        // A bucket has no CRCs of pages.
+        // A cloud bucket has no per-page CRCs.
         if range.is_empty()
             || span.storage_class == CLASS_CLOUD
             || range.end > span.size
@@ -70,7 +72,7 @@ impl CellPart {
         Some((range.start / cell_size..range.end.div_ceil(cell_size)).map(part).collect())
     }
 
-    /// The parts of at most `length` bytes that make up the cell of block `index` in a stripe.
+    /// Splits the cell of block `index` in `stripe` into parts of at most `length` bytes.
     pub(super) fn split_cell(
         layout: Layout,
         blocks: &[StoredBlock],
@@ -89,7 +91,8 @@ impl CellPart {
         (0..cell_size).step_by(length).map(part).collect()
     }
 
-    /// What can be fetched in place of this part of `span`. `None`: too few other block services are good.
+    /// Returns the parts that can be fetched instead of this part of `span`, or `None` if too few other block
+    /// services are healthy.
     pub fn substitutes(
         &self,
         span: &StoredSpan,
@@ -103,14 +106,14 @@ impl CellPart {
         (parts.len() == needed).then_some(Substitutes { parts, layout: *layout, index: self.fetch.index })
     }
 
-    /// The same range of another block.
+    /// Returns the same range in another block.
     fn in_block(&self, index: usize, block: &StoredBlock) -> CellPart {
         let stripe = (self.fetch.offset / self.cell_size) as usize;
         let fetch = Fetch { index, service: block.service, block: block.block, ..self.fetch };
         CellPart { fetch, cell_size: self.cell_size, cell_crc: block.cell_crcs[stripe] }
     }
 
-    /// Whether these are the bytes that were written.
+    /// Returns whether `bytes` match what was written, according to the cell's CRC.
     pub fn is_right(&self, bytes: &[u8], rest: pb::RestOfCell) -> bool {
         let before = self.fetch.offset % self.cell_size;
         let after = Crc::new(rest.after, (self.cell_size - before - self.fetch.length).into());
@@ -120,15 +123,15 @@ impl CellPart {
 }
 
 impl Substitutes {
-    /// Whether the result is computed, and not another copy.
+    /// Returns whether the result is reconstructed, rather than read from another copy.
     pub fn rebuilds(&self) -> bool {
         !self.layout.is_mirrored()
     }
 
-    /// Computes the part from the checked bytes of [`Substitutes::parts`], in their order.
+    /// Reconstructs the part from the verified bytes of [`Substitutes::parts`], given in the same order.
     ///
-    /// The metadata has no CRC of a part. So the spare cell is computed, too, and must be what was fetched. That fails if any one cell of
-    /// the stripe does not fit the others (CL-34).
+    /// The metadata has no CRC for a part, so the spare cell is reconstructed too and must match what was
+    /// fetched. This check fails if any single cell of the stripe is inconsistent with the others (CL-34).
     pub fn combine(&self, fetched: &[Bytes]) -> Option<Bytes> {
         let (spare, needed) = fetched.split_last().filter(|_| fetched.len() == self.parts.len())?;
         if !self.rebuilds() {

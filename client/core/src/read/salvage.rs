@@ -1,8 +1,8 @@
 //! Recovers the intact pages of a stripe that has fewer than D intact cells.
 //!
-//! Disks keep a checksum for each page, and a [`CellPart`] proves that a page belongs to a cell whose CRC is in the metadata (CL-34). So
-//! one flipped bit costs one page. The code works on each byte position separately, so a page can also be rebuilt from the same page of
-//! any D other cells.
+//! Disks keep a checksum for each page, and a [`CellPart`] proves that a page belongs to a cell whose CRC is
+//! in the metadata (CL-34). So one flipped bit costs one page. The code works on each byte position
+//! separately, so a page can also be rebuilt from the same page of any D other cells.
 
 use std::ops::Range;
 
@@ -21,9 +21,11 @@ type Pages = Vec<Option<Bytes>>;
 /// Selects how a reader treats a damaged range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SalvageGoal {
-    /// The bytes before the first unreadable page. A rebuilt page counts only if the CRC of its whole cell confirms it (CL-1).
+    /// Return only the bytes before the first unreadable page. A rebuilt page counts only if the CRC of its
+    /// whole cell confirms it (CL-1).
     Prefix,
-    /// All readable bytes. This includes pages that were rebuilt from checked pages, in a cell that stays incomplete.
+    /// Return all readable bytes, including pages that were rebuilt from verified pages in a cell that stays
+    /// incomplete.
     Everything,
 }
 
@@ -57,7 +59,7 @@ impl<'a> DamagedStripe<'a> {
     fn new(layout: Layout, blocks: &'a [StoredBlock], stripe: usize, span_size: u32) -> DamagedStripe<'a> {
         let cell_size = layout.cell_size();
         let mut cells = vec![vec![None; cell_size.div_ceil(PAGE_BYTES)]; layout.blocks()];
-        // The padding behind the end of the span is known to be zeros (CL-8).
+        // The padding after the end of the span is known to be zeros (CL-8).
         for (column, pages) in cells.iter_mut().enumerate().take(layout.data()) {
             let cell_start = stripe * layout.stripe_size() + column * cell_size;
             for (page, within) in pages.iter_mut().zip((0..cell_size).step_by(PAGE_BYTES)) {
@@ -89,13 +91,15 @@ impl<'a> DamagedStripe<'a> {
         }
     }
 
-    /// Adds one of the [`DamagedStripe::page_fetches`]. The caller has checked it with [`CellPart::is_right`].
+    /// Adds the result of one of the [`DamagedStripe::page_fetches`]. The caller must have verified it with
+    /// [`CellPart::is_right`].
     pub fn add_page(&mut self, part: &CellPart, page: Bytes) {
         let within = part.fetch.offset as usize % self.layout.cell_size();
         self.cells[part.fetch.index][within / PAGE_BYTES] = Some(page);
     }
 
-    /// Returns the pages of the stripe in order, each cut to `wanted`, with its range in the span and its bytes if they are readable.
+    /// Returns the pages of the stripe in order, clipped to `wanted`. Each page has its range in the span
+    /// and, if it is readable, its bytes.
     pub fn pages(&self, wanted: &Range<u32>, goal: SalvageGoal) -> Vec<(Range<u32>, Option<Bytes>)> {
         let mut pages = Vec::new();
         let cell_size = self.layout.cell_size();

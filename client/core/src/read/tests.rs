@@ -1,4 +1,4 @@
-//! The read machine compared with a plain byte array, under random ranges and failures.
+//! Compares the read state machine with a plain byte array, under random ranges and failures.
 
 use bytes::{Bytes, BytesMut};
 use proptest::prelude::*;
@@ -127,15 +127,15 @@ fn zeros_and_inline_need_no_fetch() {
     assert!(matches!(&read(Body::Inline(Bytes::from_static(b"abcx")), 0..1)[..], [ReadStep::Lost(_)]));
 }
 
-/// What the world does to a block in the random test.
+/// The simulated behaviour of a block in the random test.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Fate {
     Fine,
     Missing,
     Unreachable,
-    /// Late, and then fine or gone.
+    /// The fetch is late, and then succeeds (`true`) or fails (`false`).
     Late(bool),
-    /// A bit flips in the cell of every nth stripe, and some answers are short.
+    /// One bit is flipped in the block's cell in every nth stripe.
     Corrupt(usize),
     Short,
 }
@@ -175,7 +175,7 @@ proptest! {
                 match step {
                     ReadStep::Fetch(fetch) => {
                         for stripe in 0..fetch.length as usize / layout.cell_size() {
-                            // CL-3: each cell at most once.
+                            // CL-3: each cell is fetched at most once.
                             prop_assert!(asked.insert((fetch.index, fetch.offset as usize / layout.cell_size() + stripe)));
                         }
                         todo.push((fetch, false));
@@ -212,11 +212,11 @@ proptest! {
                 }
             }
         };
-        // CL-2: how many right cells each stripe of the range has.
+        // CL-2: count the intact cells in a stripe of the range.
         let right = |stripe: usize| (0..layout.blocks()).filter(|&n| match fates[n] {
             Fate::Fine | Fate::Late(true) => true,
             Fate::Corrupt(every) => !stripe.is_multiple_of(every),
-            // Padding is known without asking.
+            // Padding is known without a fetch.
             _ => !layout.is_mirrored() && n < layout.data()
                 && (stripe * layout.data() + n) * layout.cell_size() >= size,
         }).count();
@@ -237,7 +237,8 @@ proptest! {
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
-    /// Any block, of data or parity, in any stripes, with as many blocks gone as the parity allows.
+    /// Reads any data or parity block, in any range of stripes, with as many blocks missing as the parity
+    /// allows.
     #[test]
     fn a_block_is_read_or_computed(
         size in 1..150_000usize, data in 1..=6u32, parity in 0..=3u32, cell in 0..20_000u32,
@@ -292,7 +293,7 @@ fn a_slow_service_is_read_around_unless_there_is_no_way_around() {
     assert_eq!(asked(&[2]), [0]);
 }
 
-/// CL-34.
+/// Checks CL-34 for direct reads of parts of cells.
 #[test]
 fn parts_of_cells_are_the_range_and_are_checked() {
     for (data, parity) in [(4, 2), (1, 2)] {
@@ -323,7 +324,7 @@ fn parts_of_cells_are_the_range_and_are_checked() {
     }
 }
 
-/// CL-34.
+/// Checks CL-34 for parts that are reconstructed from other cells.
 #[test]
 fn a_part_follows_from_parts_of_other_cells_that_agree() {
     for (data, parity, count) in [(4, 2, 5), (3, 4, 4), (1, 2, 1)] {
@@ -348,7 +349,7 @@ fn a_part_follows_from_parts_of_other_cells_that_agree() {
     }
 }
 
-/// CL-2.
+/// Checks CL-2: a read succeeds as long as each stripe has enough intact cells.
 #[test]
 fn blocks_that_are_corrupt_in_different_stripes_are_read_cell_by_cell() {
     for (data, parity) in [(1, 1), (2, 1)] {
@@ -372,7 +373,8 @@ fn blocks_that_are_corrupt_in_different_stripes_are_read_cell_by_cell() {
     }
 }
 
-/// Salvages a span of one stripe without the pages for which `is_bad(block, page)`. Returns the numbers of the missing pages.
+/// Salvages a span of one stripe, leaving out the pages for which `is_bad(block, page)` is true. Returns the
+/// numbers of the missing pages.
 fn missing_pages(disk: &Disk, goal: SalvageGoal, is_bad: impl Fn(usize, usize) -> bool) -> Vec<u32> {
     let whole = 0..disk.span.size;
     let mut stripe = DamagedStripe::all(&disk.span, &whole).next().unwrap();

@@ -1,7 +1,8 @@
-//! How long the policies `versioning` and `noncurrent` keep the versions in a directory (ADR 0080).
+//! Computes how long the policies `versioning` and `noncurrent` keep the versions in a directory (ADR 0080).
 //!
-//! Every `versioning` on a way up counts, in present and former places, with the nearest `noncurrent` of that way. So the collector keeps
-//! at least what the gateway shows, and a move ends no version early.
+//! Every `versioning` on a path to the root applies, in current and former locations, together with the
+//! nearest `noncurrent` on that path. The collector therefore keeps at least the versions that the gateway
+//! shows, and a move never expires a version early.
 
 use std::collections::BTreeSet;
 
@@ -11,19 +12,19 @@ use eggs_proto::{InodeId, Time};
 
 use super::{Ancestor, Inherited, LinkPlaces, Places, STEPS_MAX, Said, above, kept_after};
 
-/// A policy `versioning`, and a value of `noncurrent` that goes with it.
+/// A `versioning` policy, and a value of `noncurrent` that applies with it.
 #[derive(Debug, Clone, PartialEq)]
 struct Keeper {
     versioning: Versioning,
     time: Said,
 }
 
-/// What keeps dead entries of one directory as versions. By default nothing does.
+/// The policies that keep the dead entries of one directory as versions. The default keeps nothing.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Noncurrent(Vec<Keeper>);
 
 impl Noncurrent {
-    /// For a directory that has always been in its place.
+    /// Creates the policies for a directory that has never been moved.
     pub fn new(versioning: &Versioning, noncurrent_ns: u64) -> Noncurrent {
         let mut noncurrent = Noncurrent::default();
         noncurrent.add(versioning, Said { value: noncurrent_ns, left: Time::MAX, ends: Time::MAX });
@@ -43,12 +44,12 @@ impl Noncurrent {
         }
     }
 
-    /// The values of `noncurrent`.
+    /// Returns the values of `noncurrent`.
     pub fn times(&self) -> impl Iterator<Item = &Said> {
         self.0.iter().map(|keeper| &keeper.time)
     }
 
-    /// Until when a dead entry is kept as a version. Unset if it is not one.
+    /// Returns until when a dead entry is kept as a version. The time is unset if the entry is not a version.
     pub fn keeps_until(&self, entry: &Entry) -> Time {
         let keeps = |keeper: &&Keeper| {
             entry.life().since < keeper.time.left.0
@@ -60,7 +61,8 @@ impl Noncurrent {
         self.0.iter().filter(keeps).map(until).max().unwrap_or_default()
     }
 
-    /// Keeps versions for at most `longest_ns`, except for those that were made before `entered_at`.
+    /// Returns a copy that keeps versions for at most `longest_ns`, except for versions that were created
+    /// before `entered_at`.
     pub(crate) fn shortened(&self, longest_ns: u64, entered_at: Time) -> Noncurrent {
         let mut shortened = Noncurrent::default();
         for Keeper { versioning, time } in &self.0 {
@@ -71,19 +73,20 @@ impl Noncurrent {
     }
 }
 
-/// A step on a way up.
+/// One directory on a path towards the root.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Step {
     directory: InodeId,
-    /// As in [`Said`].
+    /// `left` and `ends` have the same meaning as in [`Said`].
     left: Time,
     ends: Time,
-    /// The nearest value of `noncurrent` so far.
+    /// The nearest value of `noncurrent` that has been found so far.
     value: Option<u64>,
 }
 
 impl Step {
-    /// The same step with what a directory says of `noncurrent`, now and before its last changes.
+    /// Returns a copy of this step for each current and former value of `noncurrent` in `place`, unless the
+    /// step already has a value.
     fn with_values_of(self, place: &DirectoryPlaces) -> Vec<Step> {
         let Some(retention) = place.retention.as_ref().filter(|_| self.value.is_none()) else {
             return vec![self];
@@ -99,7 +102,7 @@ impl Step {
 }
 
 impl Places {
-    /// What keeps versions in a directory that was in `from` until a time.
+    /// Returns the policies that keep versions in a directory that was in `from.0` until the time `from.1`.
     pub(super) fn noncurrent(&self, from: Ancestor) -> Noncurrent {
         let mut found = Noncurrent::default();
         let mut has_versioning = false;
@@ -132,7 +135,8 @@ impl Places {
         found
     }
 
-    /// What keeps the old versions of a file with hard links: the policies of all places where it has or had names.
+    /// Returns the policies that keep the old versions of a file with hard links, which are those of all
+    /// locations where it has or had names.
     pub(super) fn noncurrent_of_anchor(&self, anchor: InodeId) -> Noncurrent {
         let Some(LinkPlaces { directories, .. }) =
             self.link_places.as_ref().filter(|known| known.anchor == anchor)
@@ -149,7 +153,7 @@ impl Places {
         all
     }
 
-    /// The values of `noncurrent` on a way that has reached a directory with `versioning`.
+    /// Returns the values of `noncurrent` for a path that has reached a directory with `versioning`.
     fn times_at(&self, Step { directory, left, ends, value }: Step) -> Vec<Said> {
         let times = match value {
             Some(value) => vec![Said { value, left, ends: kept_after(value, left) }],
@@ -158,10 +162,12 @@ impl Places {
         times.into_iter().map(|time| Said { ends: time.ends.min(ends), ..time }).collect()
     }
 
-    /// Whether a former parent of a directory keeps versions that its present place would not keep.
+    /// Returns whether a former parent of a directory keeps versions that its current location would not
+    /// keep.
     pub(super) fn keeps_versions(&self, directory: InodeId, was: &FormerParent, now: Time) -> bool {
         let here = self.noncurrent((directory, Time::MAX)).0;
-        // Directories below may have another `noncurrent` than this one, so the former place also counts by itself.
+        // Subdirectories may have a different `noncurrent` than this directory, so the former location is
+        // also checked on its own.
         let there = self.noncurrent((InodeId(was.directory), Time(was.until))).0;
         let is_kept_here = |former: &Keeper| {
             here.iter().any(|Keeper { versioning, time }| {

@@ -24,7 +24,7 @@ fn place(directory: u64, owner: InodeId) -> DirectoryPlaces {
     DirectoryPlaces { directory: inode(directory).0, owner: owner.0, ..Default::default() }
 }
 
-/// Since hour 2, and as a shard reports it.
+/// Enables versioning on `place` from hour 2 on, in the form that a shard reports.
 fn versioned(mut place: DirectoryPlaces) -> DirectoryPlaces {
     let versioning = Versioning { changes: vec![2 * HOUR], ends_at: 0 };
     place.retention.get_or_insert_default().versioning = Some(versioning);
@@ -36,12 +36,12 @@ fn lasting(hours: u64, mut place: DirectoryPlaces) -> DirectoryPlaces {
     place
 }
 
-/// It has left that parent in hour 10.
+/// Records that `place` left the parent `from` at hour 10.
 fn moved(from: u64, place: DirectoryPlaces) -> DirectoryPlaces {
     DirectoryPlaces { was_in: vec![FormerParent { directory: inode(from).0, until: 10 * HOUR }], ..place }
 }
 
-/// With `keep=1h`.
+/// Returns the root directory, with `keep=1h`.
 fn root() -> DirectoryPlaces {
     let kept = Some(Kept { keep_ns: Some(HOUR), ..Kept::default() });
     let retention = Some(Retention { kept, ..Retention::default() });

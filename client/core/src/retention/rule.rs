@@ -1,4 +1,5 @@
-//! What becomes of the dead entries of one directory, by the policies and snapshots that count there.
+//! Decides the fate of the dead entries of one directory, based on the policies and snapshots that apply to
+//! it.
 
 use eggs_proto::Time;
 use eggs_proto::pb::{Entry, Pin};
@@ -6,32 +7,33 @@ use eggs_proto::retention::ALL_VERSIONS;
 
 use super::{Noncurrent, Said};
 
-/// The rule for the dead entries of one directory.
+/// The retention rule for the dead entries of one directory.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Rule {
-    /// Times in nanoseconds. The longest counts.
+    /// The applicable retention times, in nanoseconds. The longest wins.
     pub keep: Vec<Said>,
     pub versions: Vec<Said>,
-    /// It only ever keeps more than these two.
+    /// Retention of S3 versions. It can only keep entries in addition to `keep` and `versions`.
     pub noncurrent: Noncurrent,
-    /// Snapshots of the directory, or of one above it.
+    /// Snapshots of the directory or of one of its ancestors.
     pub pins: Vec<Pin>,
-    /// How long everything is kept after its death.
+    /// Grace period for which every entry is kept after it is deleted or replaced.
     pub grace_ns: u64,
 }
 
-/// What becomes of a dead entry.
+/// Whether a dead entry is kept or removed.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Verdict {
     Goes,
-    /// Until this time. `Time::MAX` is forever, as policies are now.
+    /// The entry is kept until the given time. `Time::MAX` means forever under the current policies.
     Stays(Time),
-    /// Only snapshots keep it. This is the one of [`Rule::pin`].
+    /// Only snapshots keep the entry. Contains the snapshot that [`Rule::pin`] returns.
     Pinned(Pin),
 }
 
 impl Rule {
-    /// Judges a dead entry. `newer` is the number of old versions of the name that died later.
+    /// Decides whether a dead entry is kept. `newer` is the number of old versions of the same name that were
+    /// deleted or replaced later.
     pub fn judge(&self, entry: &Entry, newer: u32, now: Time) -> Verdict {
         let state = entry.state();
         let locked_until = if state.has_legal_hold { Time::MAX } else { Time(state.locked_until) };
@@ -44,7 +46,7 @@ impl Rule {
         pin.map_or(Verdict::Goes, |pin| Verdict::Pinned(pin.clone()))
     }
 
-    /// When `keep`, `versions` and the grace release an entry.
+    /// Returns when `keep`, `versions` and the grace period stop keeping an entry.
     pub fn history_ends(&self, entry: &Entry, newer: u32) -> Time {
         let created_at = Time(entry.created_at);
         let until = |said: &[Said], release: &dyn Fn(u64) -> u64| {
@@ -57,7 +59,7 @@ impl Rule {
         by_keep.min(by_versions).max(Time(entry.died_at.saturating_add(self.grace_ns)))
     }
 
-    /// For comparing the policies of two looks.
+    /// Returns a copy without snapshots, for comparing the policies that two scans found.
     #[must_use]
     pub fn without_pins(&self) -> Rule {
         Rule {
@@ -69,35 +71,38 @@ impl Rule {
         }
     }
 
-    /// The snapshot that keeps an entry. If there are several, the one that is locked longest, or else stays longest.
+    /// Returns the snapshot that keeps an entry. If there are several, returns the one that is locked
+    /// longest, and then the one that expires last.
     pub fn pin(&self, created_at: Time, died_at: Time) -> Option<&Pin> {
         let seen = created_at.0..died_at.0;
         let pins = self.pins.iter().filter(|pin| seen.contains(&pin.instant));
         pins.max_by_key(|pin| (pin.locked_until, pin_ends(pin)))
     }
 
-    /// The oldest instant that a policy keeps, be it that of a place where the directory was.
+    /// Returns the oldest instant that any policy keeps, including the policies of the directory's former
+    /// locations.
     pub fn kept_since(&self, now: Time) -> Time {
         oldest(self.keep.iter(), now)
     }
 
-    /// Whether policies keep everything, also what is made from now on.
+    /// Returns whether the policies keep everything, including entries that are created from now on.
     pub fn keeps_all(&self, now: Time) -> bool {
         self.kept_here_since(now).is_unset() && !self.counts_versions(now)
     }
 
-    /// As [`Rule::kept_since`], of the present place alone.
+    /// Like [`Rule::kept_since`], but only for the current location.
     pub fn kept_here_since(&self, now: Time) -> Time {
         oldest(of_places_since(&self.keep, Time::MAX), now)
     }
 
-    /// Whether a policy limits the number of versions.
+    /// Returns whether a policy limits the number of versions.
     pub fn counts_versions(&self, now: Time) -> bool {
         let mut counts = of_places_since(&self.versions, Time::MAX).filter(|said| said.ends > now);
         counts.all(|said| said.value < u64::from(ALL_VERSIONS))
     }
 
-    /// When the next word stops counting, so that less may be kept. `Time::MAX` if none will.
+    /// Returns when the next policy value stops applying, so that less may be kept, or `Time::MAX` if none
+    /// will.
     pub fn changes_at(&self, now: Time) -> Time {
         let ends =
             self.keep.iter().chain(&self.versions).chain(self.noncurrent.times()).map(|said| said.ends);
@@ -105,9 +110,9 @@ impl Rule {
     }
 }
 
-/// The words that count for an entry that was made at an instant. A place says nothing about what was made after the
-/// directory had left it. The last place says something about everything, because a removed directory gets no new
-/// entries.
+/// Returns the values that apply to an entry created at `created_at`. A location does not apply to entries
+/// created after the directory left it. The last location applies to all entries, because a removed directory
+/// gets no new ones.
 fn of_places_since(said: &[Said], created_at: Time) -> impl Iterator<Item = &Said> {
     let last = said.iter().map(|said| said.left).max();
     said.iter().filter(move |said| said.left > created_at || Some(said.left) == last)
@@ -118,7 +123,7 @@ fn oldest<'a>(said: impl Iterator<Item = &'a Said>, now: Time) -> Time {
     counts.map(|said| Time(now.0.saturating_sub(said.value))).min().unwrap_or(now)
 }
 
-/// The end of a snapshot. `Time::MAX` if it stays until people remove it.
+/// Returns when a snapshot expires, or `Time::MAX` if it is kept until it is removed manually.
 pub fn pin_ends(pin: &Pin) -> Time {
     if pin.until == 0 { Time::MAX } else { Time(pin.until) }
 }

@@ -1,4 +1,5 @@
-//! Makes the replies that the shard would give (CL-50). A read that needs anything unknown gets no reply here.
+//! Builds the replies that the shard would give (CL-50). A read that needs anything that is not cached gets
+//! no reply here.
 
 use std::time::Duration;
 
@@ -10,7 +11,8 @@ use eggs_proto::{InodeId, ServiceError, ShardError, names, pb, policy};
 
 use super::known::{AtKey, Edge, Known, Name};
 
-/// Whether the walk is of the present, and sees edges as they are stored. The outcome of a transaction changes what it sees.
+/// Returns whether the walk reads the current state and sees edges as they are stored. The outcome of a
+/// transaction changes what a walk sees.
 pub(super) fn is_plain(walk: &pb::Walk) -> bool {
     walk.at == 0 && walk.moved.is_empty() && walk.not_moved.is_empty() && walk.exchanged.is_empty()
 }
@@ -49,7 +51,7 @@ impl Known {
     fn attributes(&self, inode: InodeId) -> Option<pb::Attributes> {
         if inode.is_directory() {
             let attributes = self.directories.get(&inode)?.attributes.as_ref()?.unpack()?;
-            // Only its result says whether a write in the parent has renamed this directory.
+            // A write in the parent may be renaming this directory, and only its result will show that.
             let parent = InodeId(attributes.parent.unwrap_or_default());
             return (!self.changes.attributes.is_being_written(&parent)).then_some(attributes);
         }
@@ -57,14 +59,16 @@ impl Known {
         self.edge(*directory, name)?.attributes.as_ref()?.unpack()
     }
 
-    /// Resolves as many components as are known, and at least one. The asker goes on with the others.
+    /// Resolves as many components as are cached, but at least one. The caller continues with the remaining
+    /// components.
     fn walk(&self, walk: &pb::Walk) -> Option<pb::WalkReply> {
         if !is_plain(walk) || walk.components.len() > WALK_COMPONENTS_MAX {
             return None;
         }
         let mut reply = pb::WalkReply { inode: walk.start, ..Default::default() };
         if walk.components.is_empty() {
-            // Otherwise the walk is for the placing, which no hold covers.
+            // A walk without components that does not want attributes is asking for the placing, which no
+            // hold covers.
             return self.describe(walk, reply).filter(|_| walk.want_attributes);
         }
         for name in &walk.components {
@@ -77,7 +81,7 @@ impl Known {
         (reply.consumed > 0 || reply.stopped.is_some()).then_some(reply)
     }
 
-    /// The reply after one more component.
+    /// Returns the reply after resolving one more component.
     fn step(&self, walk: &pb::Walk, before: &pb::WalkReply, name: &Bytes) -> Option<pb::WalkReply> {
         let here = InodeId(before.inode);
         let directory = self.directories.get(&here)?;
@@ -118,14 +122,14 @@ impl Known {
         }
     }
 
-    /// The policies of a walk that enters a directory.
+    /// Returns the effective policies of a walk after it enters `directory`.
     fn policies(&self, directory: InodeId, before: &pb::WalkReply) -> Option<pb::Policies> {
         let own = self.directories.get(&directory)?.policies.as_ref()?;
         let above = before.policies.clone().unwrap_or_default();
         Some(if *own == pb::Policies::default() { above } else { policy::inherit(own.clone(), &above) })
     }
 
-    /// Adds what the shard says of the inode where a walk ends.
+    /// Adds the information that the shard returns about the inode at which a walk ends.
     fn describe(&self, walk: &pb::Walk, mut reply: pb::WalkReply) -> Option<pb::WalkReply> {
         let inode = InodeId(reply.inode);
         if inode.is_directory() {
@@ -144,7 +148,7 @@ impl Known {
     fn list(&self, list: &pb::List) -> Option<pb::ListReply> {
         let inode = InodeId(list.directory);
         let directory = self.directories.get(&inode)?;
-        // A write on its way may remove the directory.
+        // A write in flight may remove the directory.
         if !list.prefix.is_empty()
             || list.after_name.contains(&0)
             || self.changes.attributes.is_being_written(&inode)

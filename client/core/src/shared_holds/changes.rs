@@ -1,14 +1,16 @@
-//! Recent recalls and writes of this client. A reply may be older than these, and then must not be kept (CL-51).
+//! Tracks recent recalls and this client's recent writes. A reply that may predate one of them must not be
+//! cached (CL-51).
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use eggs_proto::InodeId;
 
-/// After this many changes, those that have ended are forgotten, and the reads that are on their way teach nothing.
+/// Number of changes after which completed changes are forgotten. The replies to reads that are in flight at
+/// that point are not cached.
 const REMEMBERED_MAX: usize = 8192;
 
-/// A place in the order of the reads, grants, recalls and writes under one lease.
+/// A position in the order of the reads, grants, recalls and writes under one lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub(super) struct Sequence(u64);
 
@@ -16,12 +18,12 @@ pub(super) type Place = (InodeId, Bytes);
 
 #[derive(Debug, Default)]
 struct Change {
-    /// Writes on their way, and when one began or ended last.
+    /// Number of writes in flight. `at` is when a write last began or ended.
     writes: u32,
     at: Sequence,
 }
 
-/// The changes of names, or those of attributes.
+/// Recent changes, keyed by name or by inode.
 #[derive(Debug)]
 pub(super) struct Changed<K>(BTreeMap<K, Change>);
 
@@ -38,7 +40,7 @@ impl<K: Ord> Changed<K> {
         change.at = at;
     }
 
-    /// Returns whether the write that `began` then was the only one in its time.
+    /// Ends the write that started at `began`. Returns whether no other change overlapped it.
     pub fn end(&mut self, key: &K, began: Sequence, at: Sequence) -> bool {
         let Some(change) = self.0.get_mut(key) else { return false };
         let was_alone = change.writes == 1 && change.at == began;
@@ -55,7 +57,7 @@ impl<K: Ord> Changed<K> {
         self.0.get(key).is_some_and(|change| change.writes > 0)
     }
 
-    /// Whether a read that was `asked` then has seen all changes of this client.
+    /// Returns whether a read that was sent at `asked` has seen all of this client's changes to `key`.
     pub fn is_as_asked(&self, key: &K, asked: Sequence) -> bool {
         self.0.get(key).is_none_or(|change| change.is_before(asked))
     }
@@ -72,7 +74,8 @@ impl Change {
 }
 
 impl Changed<Place> {
-    /// The names of a directory behind `after` whose changes a read that was `asked` then may lack, in order.
+    /// Returns the names in `directory` after `after` whose changes a read sent at `asked` may have missed,
+    /// in order.
     pub fn since(&self, directory: InodeId, after: &Bytes, asked: Sequence) -> Vec<Bytes> {
         let of_directory =
             self.0.range((directory, after.clone())..).take_while(|((of, _), _)| *of == directory);
@@ -84,7 +87,7 @@ impl Changed<Place> {
 #[derive(Debug, Default)]
 pub(super) struct Changes {
     last: Sequence,
-    /// Of what came before this, nothing is remembered.
+    /// Changes before this sequence have been forgotten.
     floor: Sequence,
     count: usize,
     pub names: Changed<Place>,
@@ -98,7 +101,7 @@ impl Changes {
         self.last
     }
 
-    /// The place of `count` new changes.
+    /// Returns the sequence for `count` new changes.
     pub fn add(&mut self, count: usize) -> Sequence {
         self.count += count;
         if self.count > REMEMBERED_MAX {
@@ -115,7 +118,7 @@ impl Changes {
         self.floor = self.advance();
     }
 
-    /// Whether all changes since then are remembered.
+    /// Returns whether all changes since `asked` are still remembered.
     pub fn reach_back_to(&self, asked: Sequence) -> bool {
         self.floor < asked
     }

@@ -1,7 +1,9 @@
-//! What a reader knows of the directories that it holds on one shard, and which reads of its own would help it.
+//! A reader's cache of the directories that it holds on one shard, and the background reads that would
+//! improve it.
 //!
-//! The attributes of a file are kept with its name, so a write that takes the name takes them, too. Those of a hard link have a home only
-//! while it is the one name of its file. A write that changes them in another way recalls that home, also from its own client.
+//! A file's attributes are cached with its name, so a write that invalidates the name invalidates them too.
+//! The attributes of a hard link have a home directory only while the link is the only name of its file. A
+//! write that changes them in any other way recalls that home, even from the client that sent the write.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -14,25 +16,31 @@ use eggs_proto::{InodeId, Message, ShardId, pb};
 
 use super::changes::{Changes, Place, Sequence};
 
-/// About the memory of a directory and of a name, without the bytes of names and attributes.
+/// Approximate memory use of a cached directory (`DIRECTORY_BYTES`) and of a cached name (`NAME_BYTES`),
+/// excluding the bytes of names and attributes.
 const DIRECTORY_BYTES: usize = 1024;
 const NAME_BYTES: usize = 224;
-/// Look-ups that a directory cannot answer before its first page is asked for, and before each further one.
+/// Number of cache misses in a directory before its first page is requested. `MISSES_FOR_A_PAGE` applies to
+/// each later page.
 const MISSES_FOR_FIRST_PAGE: u32 = 2;
 const MISSES_FOR_A_PAGE: u32 = 4;
-/// The entries of a first page, which costs as much as a few look-ups, and those of the others.
+/// Number of entries in a first page, which costs about as much as a few lookups. Later pages have `PAGE`
+/// entries.
 const SHORT_PAGE: u32 = 256;
 const PAGE: u32 = 1024;
-/// Of a larger directory, the other names are looked up one by one.
+/// Maximum number of names to list ahead in one directory. Further names are looked up one by one.
 const LISTED_MAX: usize = 1 << 18;
-/// Names that this client has changed are listed again if [`MISSES_FOR_A_PAGE`] of this many in a row are unknown.
+/// Number of consecutive names to examine after a miss. Names that this client has changed are listed again
+/// if at least [`MISSES_FOR_A_PAGE`] of them are unknown.
 const NEIGHBOURS: usize = 32;
-/// Directories that wait for a page or a hold, and those whose refusal is remembered.
+/// Maximum number of directories that wait for a page, that wait for a hold, or whose rejected hold is
+/// remembered.
 const WISHES_MAX: usize = 1024;
-/// For this long after a refusal, a directory gets no request of its own.
+/// How long no background request is made for a directory after a hold on it was rejected.
 const REFUSED_FOR: Duration = Duration::from_secs(2);
 
-/// Attributes as an encoded entry, a quarter of their size as a struct. They keep no buffer of the network alive.
+/// Attributes stored as an encoded entry, which takes a quarter of the size of the struct and keeps no
+/// network buffer alive.
 #[derive(Debug, Clone)]
 pub(super) struct Packed(Box<[u8]>);
 
@@ -62,23 +70,24 @@ pub(super) enum Name {
 pub(super) struct Edge {
     pub target: InodeId,
     pub created_at: u64,
-    /// It came in a listing. Only then are the next two known.
+    /// Whether the edge came from a listing. `placeholder` and `came_from` are only known if it did.
     pub is_listed: bool,
     pub placeholder: bool,
     pub came_from: Option<Box<pb::OtherName>>,
     pub at_key: Option<Box<AtKey>>,
-    /// The attributes that came with it cannot be kept, so another page would not help.
+    /// Whether the attributes that came with the edge cannot be cached, in which case another page would not
+    /// help.
     pub is_homeless: bool,
-    /// Of a file or link whose home is this directory.
+    /// The attributes of the target, if it is a file or link whose home is this directory.
     pub attributes: Option<Packed>,
 }
 
-/// What an edge says of its version. Most edges say nothing.
+/// The version information of an edge. Most edges have none.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct AtKey {
     pub version: Option<pb::VersionState>,
     pub key_state: Option<pb::KeyState>,
-    /// Only a listing has these.
+    /// The edge's dropped intervals, which only listings report.
     pub dropped: Vec<pb::Interval>,
 }
 
@@ -100,15 +109,17 @@ impl Name {
 
 #[derive(Debug, Default)]
 pub(super) struct Directory {
-    /// When its grant came.
+    /// The sequence at which the hold was granted.
     pub since: Sequence,
     pub used_at: Duration,
     pub names: BTreeMap<Bytes, Name>,
-    /// Up to this name, or everywhere, a name without an entry is absent.
+    /// The last name that has been listed. Up to this name, or everywhere if `is_whole` is set, a name
+    /// without a cache entry does not exist.
     pub listed_until: Bytes,
     pub is_whole: bool,
     pub attributes: Option<Packed>,
-    /// Its own. Writes that change them recall the directory, so they outlast the attributes.
+    /// The directory's own policies. Writes that change them recall the directory, so they stay valid when
+    /// the attributes are invalidated.
     pub policies: Option<pb::Policies>,
     pub bytes: usize,
     misses: u32,
@@ -136,16 +147,17 @@ impl Directory {
 pub(super) struct Known {
     pub shard: ShardId,
     pub directories: BTreeMap<InodeId, Directory>,
-    /// The names of files whose edges are known.
+    /// Index from each file with a cached edge to its name.
     pub files: BTreeMap<InodeId, Place>,
     pub changes: Changes,
-    /// The sum of those of the directories.
+    /// Sum of `bytes` over all directories.
     bytes: usize,
-    /// Directories that the leader should recall.
+    /// Directories that are no longer wanted, which the leader should recall.
     unwanted: BTreeSet<InodeId>,
-    /// Directories that should be listed, behind this name or behind what is listed.
+    /// Directories that should be listed, starting after the given name or, for `None`, after the part that
+    /// is already listed.
     wanted_pages: BTreeMap<InodeId, Option<Bytes>>,
-    /// Directories that should be held with their attributes.
+    /// Directories for which a hold and the attributes should be requested.
     wanted_holds: BTreeSet<InodeId>,
     refused_until: BTreeMap<InodeId, Duration>,
 }
@@ -188,7 +200,7 @@ impl Known {
         self.refused_until.insert(inode, now + REFUSED_FOR);
     }
 
-    /// Others may change the directory from now on.
+    /// Drops a directory from the cache, because other clients may change it from now on.
     pub fn recall(&mut self, inode: InodeId) {
         let at = self.changes.add(1);
         self.changes.recalls.note(inode, at);
@@ -210,7 +222,8 @@ impl Known {
         }
     }
 
-    /// If the request with these is lost, they only cost a writer a recall.
+    /// Removes and returns the unwanted directories. If the request that reports them is lost, the only cost
+    /// is a recall for a writer.
     pub fn take_unwanted(&mut self) -> Vec<u64> {
         std::mem::take(&mut self.unwanted).into_iter().map(|directory| directory.0).collect()
     }
@@ -229,7 +242,7 @@ impl Known {
         }
     }
 
-    /// Sets what is known of a name, if its directory is held.
+    /// Sets the cached state of a name, if its directory is held.
     pub fn set(&mut self, inode: InodeId, name: &Bytes, new: Name) {
         let Some(directory) = self.directories.get_mut(&inode) else { return };
         let old = directory.names.remove_entry(name);
@@ -242,7 +255,7 @@ impl Known {
         let added = if needs_entry { new.bytes(name) } else { 0 };
         directory.bytes = directory.bytes + added - freed;
         self.bytes = self.bytes + added - freed;
-        // A copy, because the name may share the buffer of its whole page.
+        // Copy the name, because it may share the buffer of its whole page.
         let key = old.as_ref().map_or_else(|| Bytes::copy_from_slice(name), |(key, _)| key.clone());
         if needs_entry {
             directory.names.insert(key.clone(), new);
@@ -262,7 +275,7 @@ impl Known {
         }
     }
 
-    /// Sets the attributes of a held directory, or those of a file whose name is known.
+    /// Sets the attributes of a held directory, or of a file whose name is cached.
     pub fn set_attributes(&mut self, inode: InodeId, new: Option<Packed>) {
         let (home, name) = match self.files.get(&inode) {
             Some((directory, name)) => (*directory, Some(name)),
@@ -280,7 +293,7 @@ impl Known {
         self.bytes = self.bytes + added - freed;
     }
 
-    /// The directories that a read should ask to hold.
+    /// Returns the directories for which a read should request a hold.
     pub fn to_hold(&self, op: &Op) -> Vec<u64> {
         let mut wanted = Vec::new();
         match op {
@@ -315,7 +328,7 @@ impl Known {
         }
     }
 
-    /// A look-up was not answered. After some of these, a page is wanted.
+    /// Records a cache miss. After a few misses, a listing page is scheduled.
     pub fn miss(&mut self, inode: InodeId, name: &Bytes) {
         let Some(directory) = self.directories.get_mut(&inode) else { return };
         let is_unlisted = !directory.is_whole && directory.listed_until.is_empty();
@@ -324,7 +337,8 @@ impl Known {
             return;
         }
         directory.misses = 0;
-        // A walk that passes through a directory does not tell its own policies.
+        // A walk that only passes through a directory does not return the directory's own policies, so
+        // request them.
         if directory.policies.is_none() && self.wanted_holds.len() < WISHES_MAX {
             self.wanted_holds.insert(inode);
         }
@@ -357,7 +371,8 @@ impl Known {
         !self.wanted_pages.is_empty() || !self.wanted_holds.is_empty()
     }
 
-    /// The next read that would help. Pages come first, because programs are asking for their names.
+    /// Returns the next background read to send. Pages come first, because programs are looking up their
+    /// names.
     pub fn next_wish(&mut self, now: Duration) -> Option<Op> {
         while let Some((inode, after)) = self.wanted_pages.pop_first() {
             let Some(directory) = self.directories.get(&inode) else { continue };
@@ -384,7 +399,7 @@ impl Known {
                 inodes.push(inode.0);
             }
         }
-        // It brings the attributes of many directories at once.
+        // `OpenMany` returns the attributes of many directories in one request.
         (!inodes.is_empty()).then_some(Op::OpenMany(pb::OpenMany { inodes }))
     }
 }

@@ -1,4 +1,5 @@
-//! Keeps what a reply says, as far as holds have covered it since before the shard read it (CL-51).
+//! Caches the contents of a reply, as far as holds have covered them since before the shard read them
+//! (CL-51).
 
 use std::time::Duration;
 
@@ -12,14 +13,14 @@ use super::answer::is_plain;
 use super::changes::Sequence;
 use super::known::{AtKey, Edge, Known, Name, Packed};
 
-/// A read whose reply has come.
+/// Context of a read whose reply has arrived.
 struct Sight {
     asked: Sequence,
-    /// The directories that were granted with it, and not recalled since.
+    /// The directories whose holds were granted with the reply and have not been recalled since.
     granted: Vec<InodeId>,
 }
 
-/// The names of a listing from behind `after` on.
+/// A page of a listing, with the names that follow `after`.
 struct Page<'a> {
     directory: InodeId,
     after: &'a Bytes,
@@ -70,7 +71,7 @@ impl Known {
         }
     }
 
-    /// Whether the directory has been held from before the shard read until now.
+    /// Returns whether the directory has been held continuously since before the shard performed the read.
     fn has_held(&self, sight: &Sight, inode: InodeId) -> bool {
         self.directories
             .get(&inode)
@@ -82,7 +83,8 @@ impl Known {
             && self.changes.names.is_as_asked(&(directory, name.clone()), sight.asked)
     }
 
-    /// A reply names only the last edge, and the name that is missing behind it.
+    /// Caches the result of a walk. The reply only describes the last edge, and the missing name after it, if
+    /// there is one.
     fn learn_walk(&mut self, sight: &Sight, walk: &pb::Walk, reply: &pb::WalkReply) {
         if !is_plain(walk) {
             return;
@@ -108,7 +110,8 @@ impl Known {
         if let Some(name) = missing.filter(|name| self.is_current(sight, end, name)) {
             self.set(end, name, Name::Absent);
         }
-        // The policies are those of all directories on the way together.
+        // The reply combines the policies of all directories on the path, so it only shows a directory's own
+        // policies if the walk entered just one.
         let has_entered_one = consumed == 0 || (consumed == 1 && !end.is_directory());
         if has_entered_one
             && self.has_held(sight, start)
@@ -133,7 +136,8 @@ impl Known {
         let is_within = |name: &Bytes| !page.more || last.is_some_and(|last| name <= last);
         let is_in_page = |name: &Bytes| page.entries.binary_search_by(|entry| entry.name.cmp(name)).is_ok();
         let changed = self.changes.names.since(inode, page.after, sight.asked);
-        // What this client has changed meanwhile stays as it is known. Where that is nothing, it must not count as absent.
+        // Names that this client has changed in the meantime keep their cached state. If that state is
+        // unknown, the name must not count as absent.
         let is_unknown = |name: &&Bytes| is_within(name) && matches!(directory.name(name), Name::Unknown);
         let unknown: Vec<Bytes> = changed.iter().filter(is_unknown).cloned().collect();
         let within = directory.after(page.after).map(|(name, _)| name).take_while(|name| is_within(name));
@@ -184,7 +188,7 @@ impl Known {
         if lacks_attributes {
             self.learn_attributes(sight, entry.attributes.as_ref());
         }
-        // Without the attributes of its subdirectories, this page could not be given again.
+        // The page cannot be served from the cache without the attributes of its subdirectories.
         if entry.attributes.is_some() {
             self.want_hold(target);
         }

@@ -1,4 +1,4 @@
-//! The lease of a reader on one shard: how it is taken and renewed, and for how long it is trusted.
+//! A reader's lease on one shard: how it is taken and renewed, and how long it is trusted.
 
 use std::time::Duration;
 
@@ -11,9 +11,10 @@ use eggs_proto::{InodeId, ShardId, pb};
 use super::known::Known;
 use super::{Asked, IDLE, Job, Purpose};
 
-/// The pause after a renewal that has failed, or that the leader had no room to keep.
+/// Delay before the next renewal if the last one failed, or if the leader had no capacity to keep it waiting.
 const PAUSE: Duration = Duration::from_millis(250);
-/// The leader may keep a renewal only if the trust lasts this much longer.
+/// The leader may only delay its reply to a renewal if the lease stays trusted for this much longer than the
+/// wait.
 const TRUST_TO_SPARE: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
@@ -21,18 +22,19 @@ pub(super) struct Reader {
     shard: ShardId,
     pub token: u64,
     lease: Option<u64>,
-    /// When the lease must be taken or renewed. `None`: that request is on its way.
+    /// When the lease must next be taken or renewed, or `None` while that request is in flight.
     due_at: Option<Duration>,
     trusted_until: Duration,
-    /// Those of the last reply to a renewal. The session is 0 before the first.
+    /// The session from the last renewal reply, or 0 before the first. `latest_recall` is from the same
+    /// reply.
     session: u64,
     latest_recall: u64,
-    /// The next renewal acknowledges recalls.
+    /// Whether the next renewal acknowledges recalls.
     was_recalled: bool,
-    /// The reads since `counted_since`.
+    /// Number of reads since `counted_since`.
     reads: u32,
     counted_since: Duration,
-    /// A read of its own is on its way.
+    /// Whether a background read is in flight.
     pub is_reading: bool,
     pub known: Known,
 }
@@ -67,7 +69,8 @@ impl Reader {
         self.due_at
     }
 
-    /// Whether the last period of [`IDLE`] had too few reads. Renewals are frequent enough to need no timer for this.
+    /// Returns whether the last period of [`IDLE`] had fewer than `reads_min` reads. Renewals are frequent
+    /// enough that this check needs no timer.
     pub fn is_unused(&mut self, reads_min: u32, now: Duration) -> bool {
         if now < self.counted_since + IDLE {
             return false;
@@ -106,7 +109,8 @@ impl Reader {
         !self.is_reading && self.known.has_wishes()
     }
 
-    /// Lists a directory, or takes some. There is one such read at a time.
+    /// Returns a background read that lists a directory or takes holds on directories. Only one such read
+    /// runs at a time.
     pub fn read_job(&mut self, now: Duration) -> Option<Job> {
         if self.is_reading {
             return None;
@@ -117,7 +121,7 @@ impl Reader {
         Some(Job { shard: self.shard, op, gives_up_holds: false, purpose: Purpose::Read(asked) })
     }
 
-    /// Takes or renews the lease.
+    /// Returns a job that takes or renews the lease, if one is due.
     pub fn lease_job(&mut self, name: &str, now: Duration) -> Option<Job> {
         self.due_at.take_if(|due_at| *due_at <= now)?;
         let token = self.token;
@@ -150,7 +154,7 @@ impl Reader {
         self.due_at = Some(now);
     }
 
-    /// Takes in the end of the renewal that was `sent`. Returns false if the lease has ended.
+    /// Handles the outcome of the renewal that was sent at `sent`. Returns false if the lease has ended.
     pub fn renewed(&mut self, sent: Duration, reply: Option<&Reply>, now: Duration) -> bool {
         let reply = match reply {
             Some(Reply::AwaitRecall(reply)) if reply.session != 0 => reply,

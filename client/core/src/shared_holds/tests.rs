@@ -1,4 +1,5 @@
-//! A reader against a shard with one directory. The simulation has real shards, and other clients.
+//! Tests a reader against a fake shard with one directory. Real shards and other clients are covered by the
+//! simulation.
 
 use bytes::Bytes;
 use eggs_proto::lease::READER_TRUST;
@@ -51,14 +52,14 @@ struct World {
     now: Duration,
     names: BTreeMap<Bytes, InodeId>,
     session: u64,
-    /// The renewal that the leader keeps.
+    /// The renewal request that the leader has not replied to yet.
     kept: Option<Job>,
     requests: usize,
     ended: usize,
 }
 
 impl World {
-    /// The directory has the names below `count`, and the reader has a lease.
+    /// Creates a directory with the names `0..count`, and a reader that has a lease.
     fn new(count: u64) -> World {
         let mut world = World {
             holds: SharedHolds::new("test".to_owned(), 7).with_limits(1, BYTES_MAX),
@@ -148,7 +149,7 @@ impl World {
         }
     }
 
-    /// Lets `meanwhile` happen after the shard has read, and before its reply comes.
+    /// Sends a read, and runs `meanwhile` after the shard has read but before its reply arrives.
     fn send(&mut self, op: &Op, meanwhile: impl FnOnce(&mut World)) {
         self.requests += 1;
         let Some(asked) = self.holds.ask(SHARD, op) else { return };
@@ -158,7 +159,8 @@ impl World {
         self.holds.learn(&asked, op, &reply, shared.as_ref(), self.now);
     }
 
-    /// Returns whether it was answered from memory. Such an answer must be that of the shard.
+    /// Performs a read, and returns whether it was served from memory. Asserts that a cached reply equals the
+    /// shard's reply.
     fn read(&mut self, op: &Op) -> bool {
         let answer = self.holds.answer(SHARD, op, self.now);
         match &answer {

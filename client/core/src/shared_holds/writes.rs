@@ -1,4 +1,5 @@
-//! The writes of this client. They recall none of its holds, so it forgets what they may change (CL-51).
+//! Invalidation for this client's own writes. They do not recall its holds, so it must invalidate whatever
+//! they may change (CL-51).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,19 +11,20 @@ use eggs_proto::{InodeId, pb};
 use super::changes::{Place, Sequence};
 use super::known::{Known, Name};
 
-/// What an operation may change. Its result names the inodes that have got or lost a name.
+/// Something that an operation may change. The inodes that gained or lost a name are only known from the
+/// operation's result.
 #[derive(Debug)]
 pub(super) enum Touch {
     /// A name, and the attributes of its directory.
     Name(Place),
-    /// The same, and the name is absent if the operation succeeds.
+    /// Like `Name`, but the name is known to be absent if the operation succeeds.
     Removal(Place),
     Attributes(InodeId),
-    /// A directory that is gone if the operation succeeds.
+    /// A directory that is removed if the operation succeeds.
     Directory(InodeId),
 }
 
-/// `None`: it is not known what the operation may change.
+/// Returns what `op` may change, or `None` if that is unknown.
 pub(super) fn touches(op: &Op) -> Option<Vec<Touch>> {
     let name = |directory: u64, name: &Bytes| Touch::Name((InodeId(directory), name.clone()));
     let removal = |directory: u64, name: &Bytes| Touch::Removal((InodeId(directory), name.clone()));
@@ -33,7 +35,7 @@ pub(super) fn touches(op: &Op) -> Option<Vec<Touch>> {
         Op::Unlink(op) => vec![removal(op.directory, &op.name)],
         Op::LocalMkdir(op) => vec![name(op.parent, op.names.first()?)],
         Op::LocalRmdir(op) => vec![removal(op.parent, &op.name), Touch::Directory(InodeId(op.target))],
-        // The new name comes second, because it may be the old one.
+        // The new name comes second, because it may be the same as the old name.
         Op::Rename(op) => vec![removal(op.directory, &op.old_name), name(op.directory, &op.new_name)],
         Op::LocalMove(op) => {
             vec![removal(op.old_directory, &op.old_name), name(op.new_directory, &op.new_name)]
@@ -64,7 +66,7 @@ pub(super) fn touches(op: &Op) -> Option<Vec<Touch>> {
     })
 }
 
-/// The names and the inodes of a write, each once.
+/// Returns the distinct names and inodes that a write may change.
 fn touched(touches: &[Vec<Touch>]) -> (BTreeSet<&Place>, BTreeSet<InodeId>) {
     let mut names = BTreeSet::new();
     let mut inodes = BTreeSet::new();
@@ -120,7 +122,7 @@ impl Known {
         let ended = self.changes.advance();
         for (place, is_absent) in is_absent {
             let was_alone = self.changes.names.end(place, began, ended);
-            // Under a later grant, another client may have taken the name since.
+            // If the hold was granted after the write began, another client may have created the name since.
             let was_held = self.directories.get(&place.0).is_some_and(|directory| directory.since < began);
             let known = if is_absent && was_alone && was_held { Name::Absent } else { Name::Unknown };
             self.set(place.0, &place.1, known);
@@ -131,7 +133,7 @@ impl Known {
         }
     }
 
-    /// Replies that are on their way do not bring them back.
+    /// Invalidates the attributes of `inode`. Replies that are already in flight will not restore them.
     pub fn forget_attributes(&mut self, inode: InodeId) {
         let at = self.changes.add(1);
         self.changes.attributes.note(inode, at);

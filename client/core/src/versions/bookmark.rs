@@ -1,4 +1,5 @@
-//! Where a list of a key's versions goes on. An id would not do: its version may be gone by then, and finding it takes a search.
+//! The position at which a listing of a key's versions resumes. A version id would not be enough, because the
+//! version may have been dropped in the meantime, and finding it requires a search.
 
 use std::fmt;
 
@@ -7,15 +8,18 @@ use eggs_proto::Time;
 use super::stack::TICK_NS;
 use super::{KeyVersion, Kind, VersionId, number};
 
-/// Says which versions were listed, and which entries need not be read again. The default is the top of a key.
+/// Records which versions have been listed, and which entries need not be read again. The default is the
+/// position before the key's newest version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Bookmark {
-    /// What became a version at this instant or later was listed.
+    /// All versions that began at or after this instant have been listed.
     before: u64,
-    /// The number of the living version that was listed, or 0. It may be older than dead versions, if its directory was moved here.
+    /// The number of the living version that was listed, or 0. It may be older than dead versions, if its
+    /// directory was moved here.
     top: u64,
     pub(super) has_null: bool,
-    /// The first and the last of the deaths that were read. A version that comes back and dies again has a later one.
+    /// Start of the range of `died_at` times that has been read, which ends at `read_until`. A version that
+    /// is restored and deleted again gets a later time.
     pub(super) read_from: u64,
     pub(super) read_until: u64,
 }
@@ -27,13 +31,13 @@ impl Default for Bookmark {
 }
 
 impl Bookmark {
-    /// Begins with this version.
+    /// Returns a bookmark that starts at `version`.
     pub fn at(version: &KeyVersion) -> Bookmark {
         let before = if version.is_latest { u64::MAX } else { version.since().0.saturating_add(1) };
         Bookmark { before, ..Bookmark::default() }
     }
 
-    /// Goes on after this version, which is the next one.
+    /// Advances the bookmark past `version`, which must be the next version.
     #[must_use]
     pub fn after(mut self, version: &KeyVersion, now: Time) -> Bookmark {
         let mut before = version.since();
@@ -46,7 +50,7 @@ impl Bookmark {
         self
     }
 
-    /// Accepts only what `Display` writes.
+    /// Parses a bookmark. Accepts only the exact form that `Display` writes.
     pub fn parse(text: &str) -> Option<Bookmark> {
         let mut numbers = text.split('.').map(|digits| u64::from_str_radix(digits, 16).ok());
         let mut next = || numbers.next().flatten();
@@ -66,7 +70,8 @@ impl Bookmark {
 
     pub(super) fn has_listed(&self, version: &KeyVersion) -> bool {
         let since = version.since().0;
-        // The reader has not seen the version above this gap. `Bookmark::at` is a nanosecond after its marker.
+        // The reader has not seen the version above this gap. A bookmark from `Bookmark::at` is excepted: it
+        // is one nanosecond after its marker.
         let is_short_gap = version.kind == Kind::ImpliedMarker
             && since / TICK_NS == self.before / TICK_NS
             && since.saturating_add(1) != self.before;

@@ -1,6 +1,7 @@
-//! Plans the writes that delete a key, or drop one of its versions.
+//! Plans the writes that delete a key or drop one of its versions.
 //!
-//! A plan rests on what a [`Reader`] has seen. The shard refuses it with `Changed` if that is out of date, and the caller plans again.
+//! A plan is based on what a [`Reader`] has seen. If that is stale, the shard rejects the plan with
+//! `Changed`, and the caller plans again.
 
 use std::ops::ControlFlow;
 
@@ -11,10 +12,11 @@ use eggs_proto::{InodeId, pb};
 
 use super::{KeyVersion, Kind, Reader, Step, VersionId};
 
-/// Hidden `null` versions in one plan.
+/// Maximum number of hidden `null` versions that one plan drops.
 const HIDDEN_MAX: usize = 256;
 
-/// The operations that delete a key, for one write. `name` is its first name, and `marked` the one that gets the delete marker.
+/// Returns the operations that delete a key, to be sent in one write. `name` is the key's first name, and
+/// `marked` is the name that gets the delete marker.
 pub fn deletion(
     directory: InodeId,
     name: &Bytes,
@@ -24,7 +26,7 @@ pub fn deletion(
     let directory = directory.0;
     let unlink =
         |name| write_op::Op::Unlink(pb::Unlink { directory, name, expected: 0, spares_placeholder: true });
-    // The second name goes first, or an older file there would show for an instant.
+    // Unlink the second name first, or an older file under it would be visible for an instant.
     let names = other_of_key(name).map(Bytes::from).into_iter().chain([name.clone()]);
     let marker = pb::AddMarker { directory, name: marked.clone(), attributes: Some(attributes) };
     names.map(unlink).chain([write_op::Op::AddMarker(marker)]).collect()
@@ -34,9 +36,9 @@ pub fn deletion(
 pub enum Plan {
     /// The key has no such version.
     Missing,
-    /// This version would come back, but its path has no living directory.
+    /// The given version would be restored, but its path has no living directory.
     NeedsDirectory(Box<KeyVersion>),
-    /// It is an implied marker, and the file below it cannot come back.
+    /// The version is an implied marker, and the file below it cannot be restored.
     Blocked,
     Drop(Box<Dropping>),
 }
@@ -44,21 +46,23 @@ pub enum Plan {
 #[derive(Debug, Clone, PartialEq)]
 pub struct Dropping {
     pub version: KeyVersion,
-    /// To be sent one after the other, each to the shard of its directory.
+    /// The operations to send, one after another, each to the shard of its directory.
     pub ops: Vec<pb::DropVersion>,
-    /// They drop only some of the versions that this one hides, so another plan must follow.
+    /// Whether `ops` drops only some of the versions that `version` hides, so that another plan must follow.
     pub is_partial: bool,
-    /// The newest version cannot come back in place. From level 5 on, a copy of [`Planner::left`] stands in for it under the new name.
-    /// If this fails, it stays under an implied marker.
+    /// Set if the newest remaining version cannot be restored in place. From level 5 on, a copy of
+    /// [`Planner::left`] stands in for it under the new name. If this operation fails, the version stays
+    /// under an implied marker.
     pub undelete: Option<pb::UndeleteInode>,
 }
 
-/// Finds a version in the steps of a [`Reader`], and what else its drop concerns. The place must have versioning.
+/// Finds a version in the steps of a [`Reader`], along with the other versions that dropping it affects. The
+/// path must have versioning.
 #[derive(Debug)]
 pub struct Planner {
     id: VersionId,
     found: Option<KeyVersion>,
-    /// The newest version that stays.
+    /// The newest version that remains after the drop.
     left: Option<KeyVersion>,
     hidden: Vec<KeyVersion>,
     /// The copies that stand in for the version, newest first.
@@ -70,7 +74,7 @@ impl Planner {
         Planner { id, found: None, left: None, hidden: Vec::new(), stand_ins: Vec::new() }
     }
 
-    /// Breaks when it has seen enough.
+    /// Processes one step of the reader. Returns `Break` once the planner has seen enough.
     pub fn take(&mut self, step: Step) -> ControlFlow<()> {
         match step {
             Step::Version(version) if version.id == self.id => self.found = Some(version),
@@ -91,18 +95,18 @@ impl Planner {
         if has_enough { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }
 
-    /// The newest version that stays.
+    /// Returns the newest version that remains after the drop.
     pub fn left(&self) -> Option<&KeyVersion> {
         self.left.as_ref()
     }
 
-    /// Drops only the `null` versions that a newer one hides.
+    /// Returns the operations that drop only the `null` versions that a newer `null` version hides.
     pub fn drop_hidden(&self, reader: &Reader) -> Vec<pb::DropVersion> {
         self.hidden.iter().map(|hidden| drop_of(reader, hidden, self.found.as_ref())).collect()
     }
 
     pub fn finish(self, reader: &Reader) -> Plan {
-        // Hidden versions go first, or they would show.
+        // Drop hidden versions first, or they would become visible.
         let ops = self.drop_hidden(reader);
         let Some(version) = self.found else { return Plan::Missing };
         let is_partial = ops.len() >= HIDDEN_MAX;
@@ -132,7 +136,7 @@ impl Planner {
 }
 
 impl Dropping {
-    /// Brings `newest` back in the same step as the drop (S3-11), if that is in its directory.
+    /// Restores `newest`, in the same operation as the drop (S3-11) if both are in the same directory.
     fn revive(&mut self, reader: &Reader, newest: &KeyVersion, revive_as: Bytes) {
         let directory = newest.directory.0;
         match self.ops.last_mut() {
@@ -146,12 +150,14 @@ impl Dropping {
     }
 }
 
-/// The implied marker on top is not dropped: it goes when the file below it comes back.
+/// Returns whether `version` needs a drop operation. An implied marker on top does not: it disappears when
+/// the file below it is restored.
 fn is_stored(version: &KeyVersion) -> bool {
     version.kind != Kind::ImpliedMarker || !version.is_latest
 }
 
-/// The shard can check `staying` only if that is dead, and in the same directory.
+/// Returns the operation that drops `version`. The shard can only check `staying` if it is dead and in the
+/// same directory.
 fn drop_of(reader: &Reader, version: &KeyVersion, staying: Option<&KeyVersion>) -> pb::DropVersion {
     let newest =
         staying.filter(|staying| staying.directory == version.directory && staying.entry.died_at != 0);
@@ -163,7 +169,8 @@ fn drop_of(reader: &Reader, version: &KeyVersion, staying: Option<&KeyVersion>) 
     }
 }
 
-/// A file that moves to another directory becomes a new version there. As `null`, the next put would end it (S3-10).
+/// Returns whether restoring `version` into another directory would turn it into a `null` version, which the
+/// next put would replace (S3-10). A file that moves to another directory becomes a new version there.
 fn would_become_null(reader: &Reader, version: &KeyVersion) -> bool {
     let is_on = reader.place().versioned.as_ref().is_some_and(|versioned| versioned.versioning.is_on());
     !is_on && version.id != VersionId::Null

@@ -1,7 +1,9 @@
-//! Reads the versions of one key, newest first, with one page of each of its names and directories in memory.
+//! Reads the versions of one key, newest first, keeping one page in memory for each of its names and
+//! directories.
 //!
-//! The living and the dead map take separate requests, and a file moves between them when it is replaced or brought back. So the living
-//! map is read before and after the first pages of the dead maps, and after each later page from which a file has left.
+//! The living map and the dead map need separate requests, and a file moves between them when it is replaced
+//! or restored. The living map is therefore read before and after the first pages of the dead maps, and after
+//! each later page with an entry that its file has left.
 
 use std::cmp::Reverse;
 use std::collections::VecDeque;
@@ -15,7 +17,8 @@ use super::{
     Bookmark, KeyVersion, Kind, Place, Stack, Stay, Step, VersionId, identity, is_version, number, rank,
 };
 
-/// How often the first pages are read again because the key has changed meanwhile. A key that changes all the time must be readable, too.
+/// Maximum number of times that the first pages are read again because the key changed in the meantime. A key
+/// that changes constantly must still be readable.
 const REREADS_MAX: usize = 2;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,7 +27,8 @@ enum Phase {
     FirstPages,
     LivingAgain,
     Streaming,
-    /// A file of the last page may have come back since the stream began.
+    /// The living map is read again, because a file in the last page may have been restored since the stream
+    /// began.
     Revived,
 }
 
@@ -33,42 +37,43 @@ enum Phase {
 enum Wanted {
     All,
     After(VersionId),
-    /// Those below the implied marker with this number, which may be gone.
+    /// The versions below the implied marker with this number. The marker may no longer exist.
     From(InodeId),
-    /// The stored ones that became versions before this instant.
+    /// The stored versions that began before this instant.
     Before(Time),
 }
 
-/// Call [`Reader::step`] until it ends, and answer each [`Step::Read`] with [`Reader::take`].
+/// State machine that reads the versions of one key. Call [`Reader::step`] until it ends, and answer each
+/// [`Step::Read`] with [`Reader::take`].
 #[derive(Debug)]
 pub struct Reader {
     place: Place,
-    /// The first name of the key, and the second if that is not too long.
+    /// The key's first name, and its second name unless that is too long.
     names: Vec<Bytes>,
     now: Time,
     phase: Phase,
     rereads: usize,
-    /// Whatever has one of the names now.
+    /// The entries that currently have one of the names.
     living: Vec<pb::Entry>,
     stays: Vec<Stay>,
     sources: Vec<Source>,
-    /// These come before the entries of the sources.
+    /// Entries to process before the entries of `sources`.
     next: VecDeque<(InodeId, pb::Entry)>,
-    /// The contents of a hard link, which come before all else.
+    /// Source for the contents of a hard link, which are processed before anything else.
     anchor: Option<Source>,
     stack: Stack,
     wanted: Wanted,
-    /// The caller needs no version between the newest and this one.
+    /// The version that the caller is looking for. Versions between the newest and this one may be skipped.
     sought: Option<InodeId>,
-    /// Only [`Reader::step_in_list`] moves it.
+    /// The position in a listing. Only [`Reader::step_in_list`] advances it.
     bookmark: Bookmark,
-    /// When the oldest version so far became one.
+    /// When the oldest version seen so far began.
     oldest: Time,
     has_met_departed: bool,
 }
 
 impl Reader {
-    /// `name` is the first name of the key.
+    /// Creates a reader for the key whose first name is `name`.
     pub fn new(place: Place, name: Bytes, now: Time) -> Reader {
         let second = other_of_key(&name).map(Bytes::from);
         let mut names = second.into_iter().chain([name]).collect::<Vec<_>>();
@@ -95,7 +100,7 @@ impl Reader {
         reader
     }
 
-    /// For a place whose directories may have been moved.
+    /// Sets the stays explicitly, for a path whose directories may have been moved.
     #[must_use]
     pub fn with_stays(mut self, stays: Vec<Stay>) -> Reader {
         self.stays = stays;
@@ -103,7 +108,8 @@ impl Reader {
         self
     }
 
-    /// Begins below a version, also if that was dropped since. If nothing is known of it any more, it begins at the top.
+    /// Starts below version `id`, even if it has been dropped since. If no trace of it is left, starts at the
+    /// newest version.
     #[must_use]
     pub fn after(self, id: VersionId) -> Reader {
         match id {
@@ -112,7 +118,7 @@ impl Reader {
         }
     }
 
-    /// Allows it to leave out the versions between the newest and this one. See [`Reader::take_sought`].
+    /// Allows the reader to skip the versions between the newest one and `id`. See [`Reader::take_sought`].
     #[must_use]
     pub fn seeking(self, id: VersionId) -> Reader {
         match id {
@@ -121,14 +127,14 @@ impl Reader {
         }
     }
 
-    /// Goes on where a page of a list has ended. Call [`Reader::step_in_list`] in place of [`Reader::step`].
+    /// Resumes where a page of a listing ended. Call [`Reader::step_in_list`] instead of [`Reader::step`].
     #[must_use]
     pub fn resume(mut self, bookmark: Bookmark) -> Reader {
         self.stack.has_null = bookmark.has_null;
         Reader { bookmark, ..self }
     }
 
-    /// As [`Reader::step`]. It passes the versions that were listed before.
+    /// Like [`Reader::step`], but returns versions that were already listed as `Step::Passed`.
     pub fn step_in_list(&mut self) -> Step {
         match self.advance() {
             Step::Version(version) if self.bookmark.has_listed(&version) => {
@@ -143,7 +149,7 @@ impl Reader {
         }
     }
 
-    /// Where another reader can go on after the steps so far.
+    /// Returns the position at which another reader can resume after the steps so far.
     pub fn bookmark(&self) -> Bookmark {
         let ready = self.stack.ready.iter().filter_map(|step| match step {
             Step::Version(version) | Step::Passed(version) => Some(&version.entry),
@@ -170,7 +176,8 @@ impl Reader {
         loop {
             match (self.advance(), self.wanted) {
                 (Step::Version(version), Wanted::After(id)) if version.id == id => self.wanted = Wanted::All,
-                // Older versions may have been brought back since, so they are not all below it in the dead map.
+                // Older versions may have been restored since, so they are not all below this version in the
+                // dead map.
                 (Step::Passed(version), Wanted::After(id))
                     if version.id == id && version.entry.at_key().stands_for == 0 =>
                 {
@@ -192,7 +199,8 @@ impl Reader {
         }
     }
 
-    /// Takes the replies to the last [`Step::Read`], in its order. A directory that is gone has an empty reply.
+    /// Handles the replies to the last [`Step::Read`], in the order of its requests. For a directory that no
+    /// longer exists, pass an empty reply.
     pub fn take(&mut self, replies: Vec<pb::ListReply>) {
         if self.reads_living() {
             let entries = replies.into_iter().flat_map(|reply| reply.entries);
@@ -221,15 +229,17 @@ impl Reader {
         }
     }
 
-    /// Returns the sought version once, when the first pages did not have it. In place of answering a [`Step::Read`], the caller may then
-    /// look for its entry in another way, and call [`Reader::skip_to`] or [`Reader::skip_all`].
+    /// Returns the sought version, once, if the first pages did not contain it. Instead of answering a
+    /// [`Step::Read`], the caller may then find its entry in another way, and call [`Reader::skip_to`] or
+    /// [`Reader::skip_all`].
     pub fn take_sought(&mut self) -> Option<InodeId> {
-        // Where directories have moved, the deaths are not in the order of the versions.
+        // If directories have moved, the order of `died_at` is not the order of the versions.
         let is_plain = self.anchor.is_none() && self.stays.iter().all(|stay| stay.time.lasts());
         self.sought.take_if(|_| self.stack.has_top && is_plain)
     }
 
-    /// Goes on at this dead entry, unless a `null` version may be above it, which would hide those below.
+    /// Skips ahead to the dead entry `entry`, unless there may be a `null` version above it, which would hide
+    /// the `null` versions below.
     pub fn skip_to(&mut self, entry: &pb::Entry) {
         let Some(versioning) = self.place.versioned.as_ref().map(|versioned| &versioned.versioning) else {
             return;
@@ -247,12 +257,13 @@ impl Reader {
         }
     }
 
-    /// The sought version does not exist.
+    /// Skips all remaining entries, because the sought version does not exist.
     pub fn skip_all(&mut self) {
         self.sources.clear();
     }
 
-    /// Whether a file had left one of the entries. It may have come back and died again behind the reader, or come back with its directory.
+    /// Returns whether the reader saw an entry that its file had left. That file may have been restored and
+    /// deleted again behind the reader's position, or restored together with its directory.
     pub fn has_met_departed(&self) -> bool {
         self.has_met_departed
     }
@@ -261,12 +272,13 @@ impl Reader {
         &self.place
     }
 
-    /// The first name of the key, and the second if it has one.
+    /// Returns the key's first name, and its second name if it has one.
     pub fn names(&self) -> &[Bytes] {
         &self.names
     }
 
-    /// A drop in a directory that says only which deaths were read there.
+    /// Returns a `DropVersion` for `directory` that only records up to which `died_at` its dead entries were
+    /// read.
     pub(super) fn seen_in(&self, directory: InodeId) -> pb::DropVersion {
         let seen_until = |name: Option<&Bytes>| {
             let mut sources = self.sources.iter().filter(|source| source.stay.directory == directory);
@@ -280,7 +292,8 @@ impl Reader {
         }
     }
 
-    /// The name under which a file can come back when `unlinked` goes. It is the second only while a directory has the first.
+    /// Returns the name under which a file can be restored once `unlinked` is removed. The second name is
+    /// only used while a directory has the first.
     pub(super) fn free_name(&self, unlinked: Option<&pb::VersionEntry>) -> Option<Bytes> {
         let staying =
             self.living.iter().filter(|entry| unlinked.is_none_or(|unlinked| unlinked.name != entry.name));
@@ -293,7 +306,7 @@ impl Reader {
         }
     }
 
-    /// The part of its entry that the drop of a version covers. `None`: all of it.
+    /// Returns the part of a version's entry that dropping the version covers, or `None` for the whole entry.
     pub(super) fn dropped_part(&self, version: &KeyVersion) -> Option<pb::Interval> {
         let since = version.since().0;
         if version.kind == Kind::ImpliedMarker {
@@ -308,7 +321,7 @@ impl Reader {
         Some(stay.map_or(part, |stay| stay.widen(part, life))).filter(|&part| part != life)
     }
 
-    /// Whether the entry of an old version can live again where it is.
+    /// Returns whether the entry of an old version can be restored in place.
     pub(super) fn can_revive(&self, version: &KeyVersion) -> bool {
         let stay = self.living_stay();
         let entry = &version.entry;
@@ -355,7 +368,8 @@ impl Reader {
         }
     }
 
-    /// Takes the next entry that waits, or the next contents of a hard link. Returns false if there is neither.
+    /// Processes the next waiting entry, or the next contents of a hard link. Returns false if there is
+    /// neither.
     fn push_next(&mut self) -> bool {
         if let Some(anchor) = &mut self.anchor {
             match anchor.link.as_ref().zip(anchor.entries.pop_front()) {
@@ -391,7 +405,7 @@ impl Reader {
         }
     }
 
-    /// A file that has come back is next, since all versions above it were dropped.
+    /// Queues a file that has been restored as the next version, since all versions above it were dropped.
     fn take_revived(&mut self, entries: Vec<pb::Entry>) {
         self.phase = Phase::Streaming;
         let is_ahead =
@@ -402,7 +416,8 @@ impl Reader {
         }
     }
 
-    /// `before` is the reading of the living map before the last. What has died after the first pages were read is only there.
+    /// Starts streaming versions. `before` is the second-to-last listing of the living map. An entry that was
+    /// deleted or replaced after the first pages were read appears only there.
     fn begin_stream(&mut self, mut before: Vec<pb::Entry>) {
         self.phase = Phase::Streaming;
         let Some(directory) = self.place.living else { return };

@@ -9,10 +9,11 @@ use eggs_proto::{InodeId, Time, pb};
 use super::stay::behind_link;
 use super::{Bookmark, Stay, Versioned, began_at, identity, is_version};
 
-/// Most requests are about one of the newest versions.
+/// Number of entries in the first page. It is small because most requests concern one of the newest versions.
 const FIRST_PAGE: u32 = 16;
 const PAGE_MAX: u32 = 512;
-/// Hosts of 0.3.0 list all names with the prefix. Only names that no key leads to can be between those of a key.
+/// Number of entries to request from the living map. Hosts of 0.3.0 list all names with the prefix, but only
+/// names that no key maps to can sort between the two names of a key.
 const LIVING_PAGE: u32 = 4;
 
 #[derive(Debug)]
@@ -21,20 +22,21 @@ pub(super) struct Source {
     pub name: Bytes,
     /// Versions and dropped versions, newest first.
     pub entries: VecDeque<pb::Entry>,
-    /// The deaths before this one were not read yet. `None`: all were read.
+    /// Entries with a `died_at` before this time have not been read yet. `None` if all entries have been
+    /// read.
     pub before: Option<u64>,
-    /// The latest death of whatever entry.
+    /// The latest `died_at` of any entry that was read.
     pub seen_until: u64,
-    /// If the directory is an anchor: the hard link whose versions these are, and its directory.
+    /// If the directory is an anchor, the hard link whose versions are being read, and the link's directory.
     pub link: Option<(InodeId, pb::Entry)>,
-    /// The living map is read next. Its entry is an old version, if the directory was moved away.
+    /// Whether the living map is read next. Its entry is an old version if the directory was moved away.
     reads_living: bool,
-    /// It waits for the first page of deaths, which may have it too.
+    /// The living entry, held back until the first page of dead entries arrives, which may contain it too.
     living: Option<pb::Entry>,
     page: u32,
 }
 
-/// The living entries with these `names`, which are in order.
+/// Returns a request for the living entries with the given `names`, which must be sorted.
 pub(super) fn list_of(directory: InodeId, names: Vec<Bytes>) -> pb::List {
     pb::List {
         directory: directory.0,
@@ -62,7 +64,7 @@ impl Source {
         }
     }
 
-    /// `None` unless the entry is a hard link.
+    /// Returns a source for the anchor of `link`, or `None` if the entry is not a hard link.
     pub fn of_link(directory: InodeId, link: &pb::Entry) -> Option<Source> {
         let linked = link.attributes.as_ref()?.linked.filter(|_| InodeId(link.target).is_link())?;
         let stay = Stay { time: link.part.unwrap_or(link.life()), ..Stay::always(InodeId(linked.anchor)) };
@@ -74,7 +76,7 @@ impl Source {
         self.entries.is_empty() && self.before.is_some()
     }
 
-    /// The request for the next page, once the last one is used up.
+    /// Returns the request for the next page, once the last page is used up.
     pub fn request(&self) -> Option<pb::List> {
         let before = self.before.filter(|_| self.needs_page())?;
         let living = list_of(self.stay.directory, vec![self.name.clone()]);
@@ -109,7 +111,8 @@ impl Source {
         self.seen_until = reply.entries.iter().map(|entry| entry.died_at).fold(self.seen_until, u64::max);
         let living = self.living.take();
         if let Some(living) = &living {
-            // What has died since it was read is newer than this list.
+            // Entries that were deleted or replaced after the living map was read are newer than this
+            // listing, so skip them.
             reply
                 .entries
                 .retain(|dead| dead.died_at <= living.created_at && identity(dead) != identity(living));

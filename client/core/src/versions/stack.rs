@@ -1,4 +1,4 @@
-//! Takes the entries of a key, newest first, and says what they are to each other.
+//! Takes the entries of a key, newest first, and determines how they relate to each other as versions.
 
 use std::collections::VecDeque;
 
@@ -6,7 +6,8 @@ use eggs_proto::{Time, pb};
 
 use super::{KeyVersion, Kind, Step, VersionId, number};
 
-/// Lists have times in milliseconds, and clients sort by them. So a shorter gap must show no marker.
+/// Minimum gap between versions that shows as a delete marker. Listings have times in milliseconds and
+/// clients sort by them, so a shorter gap must not show one.
 pub(super) const TICK_NS: u64 = 1_000_000;
 
 #[derive(Debug, Default)]
@@ -14,13 +15,14 @@ pub(super) struct Stack {
     pub has_top: bool,
     pub has_null: bool,
     pub ready: VecDeque<Step>,
-    /// Copies that wait for the version for which they stand.
+    /// Copies that are waiting for the version that they stand in for.
     pub stand_ins: Vec<KeyVersion>,
-    /// When the last entry began, also if it is dropped.
+    /// When the previously pushed entry began, even if it is dropped.
     newer_since: Option<Time>,
 }
 
-/// Under a later path, a copy is a version of its own.
+/// Returns the start time of the version that `entry` stands in for, if it is a copy. Under a later path, a
+/// copy is a version of its own.
 fn stands_for(entry: &pb::Entry) -> Option<Time> {
     let is_at_first_path = entry.version_since().0 == entry.life().since;
     Some(Time(entry.at_key().stands_for)).filter(|since| !since.is_unset() && is_at_first_path)
@@ -47,7 +49,7 @@ impl Stack {
         self.show(version, copies);
     }
 
-    /// Copies whose original has ended are versions of their own.
+    /// Emits the waiting copies as versions of their own, because their original no longer exists.
     pub fn flush(&mut self) {
         for copy in std::mem::take(&mut self.stand_ins) {
             self.show(copy, Vec::new());
@@ -67,7 +69,7 @@ impl Stack {
         self.ready.push_back(if is_hidden { Step::Passed(version) } else { Step::Version(version) });
     }
 
-    /// Adds a marker if the key had no object after this version.
+    /// Adds an implied marker if the key had no object after `version`.
     fn imply_marker(&mut self, version: &KeyVersion) {
         let entry = &version.entry;
         let end = entry.version_until().0;

@@ -1,17 +1,18 @@
-//! The times during which directories had a path. A directory that is moved leaves its versions at their keys, so each of its paths
-//! shows only a part of its entries.
+//! The periods during which directories were at a path. A directory that is moved leaves its versions at
+//! their keys, so each of its paths shows only some of its entries.
 
 use eggs_proto::pb::Interval;
 use eggs_proto::{InodeId, pb};
 
-/// A directory, and when one path led to it.
+/// A directory, and the period during which one path led to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Stay {
     pub directory: InodeId,
-    /// It lasts unless the directory, or one above it, was moved away.
+    /// The period. It is open-ended unless the directory or one of its ancestors was moved away.
     pub time: Interval,
-    /// The same, with the times before and after at which no key showed its entries. A drop covers those too, so that space returns.
+    /// `time`, extended by the periods before and after it in which no key showed the directory's entries. A
+    /// drop covers those periods too, so that space is freed.
     pub claim: Interval,
 }
 
@@ -20,11 +21,12 @@ impl Stay {
         Stay { directory, time: Interval::ALWAYS, claim: Interval::ALWAYS }
     }
 
-    /// The stay of the directory that an entry of this one leads to, if it had this path.
+    /// Returns the stay of the subdirectory that `entry` points to, if the subdirectory was at this path.
     pub fn below(self, entry: &pb::Entry) -> Option<Stay> {
         let pb::KeyState { arrived_at, has_left, .. } = entry.at_key();
         let directory = InodeId(entry.target);
-        // Otherwise it came back under this name, or has taken its versions along below level 5.
+        // If none of these holds, the directory was restored under this name, or it took its versions along
+        // below level 5.
         let has_versions = entry.died_at == 0 || entry.owned || has_left;
         let named_at = if entry.came_from.is_none() { entry.created_at } else { arrived_at };
         let was_there = !self.time.within(Interval { since: named_at, ..entry.life() }).is_empty();
@@ -33,7 +35,7 @@ impl Stay {
         (directory.is_directory() && has_versions && was_there).then_some(stay)
     }
 
-    /// The entry of a file or a marker as this path has it.
+    /// Returns the entry of a file or a marker, clipped to the period of this stay.
     pub fn clip(self, mut entry: pb::Entry) -> Option<pb::Entry> {
         let life = entry.life();
         let part = life.within(self.time);
@@ -44,24 +46,24 @@ impl Stay {
         (part == life || !part.is_empty()).then_some(entry)
     }
 
-    /// What the drop of this part of an entry covers.
+    /// Returns the interval that dropping `part` of an entry covers.
     pub(super) fn widen(self, part: Interval, life: Interval) -> Interval {
         let since = if part.since == self.time.since { self.claim.since } else { part.since };
-        // A file that lives on elsewhere must not be unlinked.
+        // A file that still exists elsewhere must not be unlinked.
         let until =
             if part.until == self.time.until && !life.lasts() { self.claim.until } else { part.until };
         Interval { since, until }.within(life)
     }
 }
 
-/// The part of a hard link during which it led to `content`, an entry of its anchor.
+/// Returns the part of a hard link's lifetime during which it pointed to `content`, an entry of its anchor.
 pub(super) fn behind_link(link: &pb::Entry, content: pb::Entry) -> Option<pb::Entry> {
     let shown = link.part.unwrap_or(link.life());
     // Below level 5, all contents were one version.
     let part = shown.within(Interval { since: content.at_key().arrived_at, ..content.life() });
     let mut state = link.at_key();
     state.left_gap &= part.until == shown.until;
-    // The link leads to other contents now, so it cannot bring these back.
+    // The link points to other contents now, so it cannot restore these contents.
     let is_replaced = content.died_at != 0;
     state.has_left |= is_replaced && link.owned;
     let entry = pb::Entry {

@@ -1,4 +1,5 @@
-//! Runs random requests on a key, and compares what readers and plans make of its entries with a plain stack of versions.
+//! Runs random requests on a key, and compares the results of readers and plans with a simple model, a stack
+//! of versions.
 
 use bytes::Bytes;
 use eggs_proto::pb::write_op;
@@ -10,7 +11,7 @@ use super::*;
 const FIRST: Bytes = Bytes::from_static(b"key");
 const SECOND: Bytes = Bytes::from_static(b"key\x01\xff");
 
-/// The entries of one key, which change as in a shard.
+/// The entries of one key, modified the way a shard would modify them.
 #[derive(Debug, Default)]
 struct Store {
     now: u64,
@@ -65,7 +66,7 @@ impl Store {
         self.entries.push((directory, entry));
     }
 
-    /// The entry that lives with this target, or owns it.
+    /// Returns the entry that is living with `target`, or the dead entry that owns `target`.
     fn owner(&mut self, target: u64) -> &mut pb::Entry {
         let mut entries = self.entries.iter_mut().map(|(_, entry)| entry);
         entries.find(|entry| entry.target == target && (entry.owned || entry.died_at == 0)).unwrap()
@@ -122,7 +123,8 @@ impl Store {
         marker
     }
 
-    /// A directory takes the first name of the key, or gives it back.
+    /// Creates a directory under the key's first name, or removes it, and moves the file to the name that is
+    /// then free.
     fn switch_names(&mut self) {
         let directory =
             self.living().map(|entry| entry.target).find(|&target| InodeId(target).is_directory());
@@ -138,7 +140,7 @@ impl Store {
         }
     }
 
-    /// False: `Changed`.
+    /// Applies a `DropVersion`. Returns false where a shard would reject it with `Changed`.
     fn drop_version(&mut self, op: &pb::DropVersion) -> bool {
         let entries = self.entries.iter().filter(|(directory, _)| directory.0 == op.directory);
         let entries = entries.map(|(_, entry)| entry);
@@ -190,7 +192,7 @@ impl Store {
         Reader::new(self.place.clone(), FIRST, Time(self.now))
     }
 
-    /// The next step that is not a read.
+    /// Answers the reader's reads, and returns its next step that is not a read.
     fn step(&mut self, reader: &mut Reader) -> Step {
         loop {
             let lists = match reader.step() {
@@ -219,7 +221,7 @@ impl Store {
         }
     }
 
-    /// The next version of a list, and where that goes on.
+    /// Returns the next version of a listing, and the bookmark at which the listing resumes.
     fn list_one(&mut self, bookmark: Bookmark) -> Option<(KeyVersion, Bookmark)> {
         let mut reader = self.reader().resume(Bookmark::parse(&bookmark.to_string()).unwrap());
         loop {
@@ -253,7 +255,7 @@ impl Store {
         assert!(planner.drop_hidden(&reader).iter().all(|op| self.drop_version(op)));
     }
 
-    /// As the gateway does it. Returns whether a file has come back from another directory.
+    /// Drops a version the way the gateway does. Returns whether a file was restored from another directory.
     fn drop_id(&mut self, id: VersionId) -> bool {
         match self.plan(id) {
             Plan::Missing | Plan::Blocked => false,
@@ -273,12 +275,12 @@ impl Store {
     }
 }
 
-/// What S3 would have.
+/// The versions that S3 would have.
 #[derive(Debug, Default)]
 struct Model {
-    /// Newest first.
+    /// The versions, newest first.
     stack: Vec<(VersionId, Kind, InodeId)>,
-    /// The file on top has lost its name without a marker.
+    /// Whether the newest file was unlinked without a delete marker.
     is_removed: bool,
 }
 
@@ -361,7 +363,7 @@ fn run(seed: u64) {
             }
             13..=15 if !ids.is_empty() && store.place.versioned.is_some() => {
                 model.drop_id(ids[chosen], &mut store);
-                // A client that empties a bucket goes on after a version that it has dropped.
+                // A client that empties a bucket resumes its listing after a version that it has dropped.
                 if !prunes {
                     assert_eq!(store.ids(store.reader().after(ids[chosen])), older, "seed {seed}");
                 }

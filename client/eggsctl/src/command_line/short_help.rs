@@ -1,7 +1,7 @@
-//! What `-h` prints where the whole help is longer than a screen: for `eggsctl` itself, and for `up`.
+//! The short `-h` output for commands whose full help is longer than a screen: `eggsctl` itself, and `up`.
 //!
-//! clap has one template for `-h` and `--help`, and manual pages lose the text of an option that is hidden
-//! from `-h`. So the command line is shortened only after `-h` has been seen.
+//! clap uses one template for `-h` and `--help`, and manual pages lose the text of an option that is hidden
+//! from `-h`. The help is therefore only shortened after `-h` has been seen.
 
 use std::ffi::OsString;
 
@@ -12,7 +12,7 @@ use super::{Cli, HEADINGS};
 
 /// The width of a small terminal.
 const COLUMNS: usize = 80;
-/// The column in which the names beside a heading begin.
+/// The column at which the command names next to a heading begin.
 const INDENT: usize = 21;
 /// The options that `up -h` shows.
 const FIRST_OPTIONS: [&str; 8] =
@@ -40,7 +40,7 @@ pub fn try_parse(arguments: &[OsString]) -> Result<Cli, clap::Error> {
     })
 }
 
-/// The same command line with less help.
+/// Returns the command-line definition with shortened help.
 fn shortened() -> Command {
     let root = Cli::command();
     let overview = overview(&root);
@@ -57,7 +57,7 @@ fn hide_unless_first(option: Arg) -> Arg {
     option.hide_short_help(!is_first).help_heading(None::<&str>)
 }
 
-/// Each heading, with the names of its commands beside it.
+/// Formats each heading with the names of its commands next to it.
 fn overview(root: &Command) -> String {
     let style = root.get_styles().get_literal();
     let is_shown = |name: &&str| root.find_subcommand(name).is_some_and(|command| !command.is_hide_set());
@@ -70,7 +70,7 @@ fn overview(root: &Command) -> String {
     text
 }
 
-/// Puts names on lines that fit beside a heading.
+/// Wraps names into lines that fit next to a heading.
 fn wrap<'a>(names: impl Iterator<Item = &'a str>) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     for name in names {
@@ -96,7 +96,7 @@ mod tests {
         help.to_string()
     }
 
-    /// How many options a help describes. Their descriptions are indented further.
+    /// Counts the options in a help text. Their descriptions are indented further, and so are not counted.
     fn options(help: &str) -> usize {
         help.lines().filter(|line| line.starts_with("  -") || line.starts_with("      --")).count()
     }

@@ -1,4 +1,4 @@
-//! `backup`: shows the backups of the metadata, asks for one, and gives them a bucket.
+//! `backup`: shows the metadata backups, triggers a backup, and configures a bucket for backups.
 
 mod verify;
 
@@ -24,10 +24,11 @@ use crate::prompt;
 
 const QUIET_FOR: Duration = Duration::from_secs(60);
 
-/// Show and manage the backups, from which `eggsctl restore` brings a cluster back
+/// Show and manage the backups from which `eggsctl restore` restores a cluster
 ///
-/// The cluster keeps backups of its metadata on three of its disks by itself, about 10 s behind. A bucket can have them too, with the
-/// contents of all files, about 10 minutes behind. Then the bucket alone restores the cluster.
+/// The cluster automatically backs up its metadata to three of its disks, with a lag of about 10 s. A bucket
+/// can store the backups too, together with the contents of all files, with a lag of about 10 minutes. The
+/// bucket alone is then enough to restore the cluster.
 #[derive(Debug, Args)]
 pub struct Backup {
     #[command(subcommand)]
@@ -36,23 +37,25 @@ pub struct Backup {
 
 #[derive(Debug, Subcommand)]
 enum BackupCommand {
-    /// Print where the backups are, how old each is, and how the last trial restore has ended
+    /// Print where the backups are, how old each is, and the result of the last trial restore
     #[command(visible_aliases = ["ls", "list"])]
     Status(JsonFlag),
-    /// Make a backup in every place now, and wait until all have it
+    /// Back up to every backup location now, and wait until all are done
     Now(Common),
-    /// Try a restore beside the running cluster; exit code 1 when the backup fails it
+    /// Run a trial restore alongside the running cluster; exit code 1 if the backup fails it
     ///
-    /// It rebuilds the metadata from the newest backup in a scratch directory, runs fsck on that copy, and checks that the cluster has
-    /// the blocks that the backup names. Nothing is erased meanwhile. `eggsctl backup status` shows the last result. It needs the
-    /// cluster secret, so run it on a host.
+    /// Rebuilds the metadata from the newest backup in a scratch directory, runs fsck on that copy, and
+    /// checks that the cluster has the blocks that the backup refers to. No blocks are erased in the
+    /// meantime. `eggsctl backup status` shows the last result. This command needs the cluster secret, so run
+    /// it on a host.
     Verify(verify::BackupVerify),
     /// Keep backups in a bucket, with the contents of all files
     ///
-    /// The cluster must serve the bucket as a disk already: start it with `--disk BUCKET:CLOUD`, and with EGGS_BUCKET_KEY in its
-    /// environment. For the bucket that has the backups, this changes only --keep. Example: eggsctl backup add s3://bucket/prefix
+    /// The cluster must already serve the bucket as a disk: start it with `--disk BUCKET:CLOUD`, and with
+    /// EGGS_BUCKET_KEY in its environment. If the bucket already stores the backups, this only changes
+    /// --keep. Example: eggsctl backup add s3://bucket/prefix
     Add(BackupAdd),
-    /// End the backups in the bucket, and delete them there. The bucket stays a disk of the cluster
+    /// Stop backing up to the bucket, and delete the backups in it. The bucket remains a disk of the cluster
     #[command(visible_alias = "remove")]
     Rm(BackupRm),
 }
@@ -70,13 +73,13 @@ struct BackupAdd {
     /// s3://BUCKET/PREFIX, az://CONTAINER/PREFIX or gs://BUCKET/PREFIX
     #[arg(value_name = "BUCKET")]
     bucket: Address,
-    /// How long a backup stays after the next one was made, from 1h to 366d [default: 7d, or as it is]
+    /// How long to keep a backup after the next one was made, from 1h to 366d [default: 7d, or as it is]
     #[arg(long, value_name = "DURATION", value_parser = typed_duration)]
     keep: Option<Duration>,
-    /// The bucket's key is saved outside the cluster: do not ask
+    /// Confirm that the bucket's key is saved outside the cluster, instead of being asked
     #[arg(long)]
     yes: bool,
-    /// Accept a bucket that is not encrypted. Whoever can read it gets all names and contents
+    /// Accept a bucket that is not encrypted. Anyone who can read it gets all names and contents
     #[arg(long)]
     plain: bool,
     #[command(flatten)]
@@ -85,7 +88,7 @@ struct BackupAdd {
 
 #[derive(Debug, Args)]
 struct BackupRm {
-    /// Do it without asking
+    /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
     #[command(flatten)]
@@ -165,7 +168,7 @@ impl BackupRm {
         let client = context.admin(&self.common.secret).await?;
         let has_bucket =
             client.cluster_map().await?.backup_settings.is_some_and(|settings| settings.bucket.is_some());
-        // Without a bucket, the cluster says what is wrong.
+        // If there is no bucket, skip the confirmation and let the cluster report the error.
         if has_bucket && !self.is_confirmed().await? {
             return Err(Failure::refused(
                 "",
@@ -183,7 +186,8 @@ impl BackupRm {
     }
 }
 
-/// Without a terminal, a usual backup prints no progress, so that cron has nothing to mail.
+/// Returns a waiter that reports progress. Without a terminal, a backup of normal duration prints no
+/// progress, so that cron has nothing to mail.
 fn wait<'a>(context: &Context, client: &'a Client) -> Wait<'a> {
     let quiet_for = if std::io::stderr().is_terminal() { Duration::ZERO } else { QUIET_FOR };
     let began = Instant::now();
@@ -195,7 +199,7 @@ fn wait<'a>(context: &Context, client: &'a Client) -> Wait<'a> {
     })
 }
 
-/// Prints the result of a change. As JSON, that is the new state.
+/// Prints the result of a change: `words`, or the new state if JSON was requested.
 async fn report(context: &Context, client: &Client, json: JsonFlag, words: &str) -> Outcome {
     if json.json { print(context, &client.cluster_map().await?, json) } else { context.out.line(words) }
 }

@@ -1,4 +1,4 @@
-//! `bench`: how fast a cluster or a mount is, beside the local disk.
+//! `bench`: measures the speed of a cluster or a mount, compared with the local disk.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -17,14 +17,16 @@ use crate::failure::Outcome;
 use crate::interrupt;
 use crate::output::{size, table};
 
-/// Measure the cluster or a mount, beside the local disk
+/// Benchmark the cluster or a mount against the local disk
 ///
-/// Writes one large file and many small ones, reads them back and compares them, then looks up, renames and removes the small ones. A file
-/// counts as written when it is durable: in a local directory, after fsync. Reads avoid the page cache of that directory, but not that of the
-/// cluster's disks. The files are in a new directory, which is removed at the end and after Ctrl-C.
+/// Writes one large file and many small ones, reads them back and compares them, then looks up, renames and
+/// removes the small ones. A file counts as written once it is durable, which in a local directory means
+/// after fsync. Reads bypass the page cache for that directory, but not for the cluster's disks. The files
+/// are created in a new directory, which is removed at the end and after Ctrl-C.
 #[derive(Debug, Args)]
 pub struct Bench {
-    /// A directory of this host, such as one in a mount. Or eggs:/PATH, a directory of the cluster, which is measured without a mount
+    /// A directory on this host, such as one in a mount, or eggs:/PATH to measure a directory of the cluster
+    /// without a mount
     #[arg(value_name = "DIR", default_value = "eggs:/")]
     directory: OsString,
     /// A directory on the local disk to compare with
@@ -48,7 +50,7 @@ fn files(text: &str) -> Result<u32, String> {
     files.ok_or_else(|| format!("must be from 1 to {}", u32::MAX))
 }
 
-/// A directory as it was typed, with its result.
+/// A directory as the user typed it, with its benchmark result.
 type Column = (String, eggs_trees::Bench);
 
 impl Bench {
@@ -57,7 +59,7 @@ impl Bench {
         let stop = CancellationToken::new();
         let options = BenchOptions::new().large_bytes(self.size).files(self.files.into()).stop(stop.clone());
         if !self.no_local {
-            // A wrong directory should not cost the first result.
+            // Check the local directory first, so that a mistake in it does not waste the first measurement.
             eggs_trees::About::about(self.local.read_dir(), self.local.display())?;
         }
         let trees = match location {

@@ -1,4 +1,4 @@
-//! `cache`: the cache of contents on this host's disk.
+//! `cache`: manages the cache of file contents on this host's disk.
 
 mod serve;
 
@@ -17,8 +17,9 @@ use crate::output::{count, percent, size, with_path};
 
 /// Show, fill and empty the cache on this host's disk
 ///
-/// A mount creates the cache, and so do `cache set` and `cache warm`. From then on, all commands of this user read from it and add to it.
-/// They find it by EGGS_CACHE_DIR. It survives restarts, and may be deleted at any time.
+/// The cache is created by a mount, by `cache set` or by `cache warm`. From then on, all commands of this
+/// user read from it and add to it. They locate it through EGGS_CACHE_DIR. The cache survives restarts, and
+/// may be deleted at any time.
 #[derive(Debug, Args)]
 pub struct Cache {
     #[command(subcommand)]
@@ -27,7 +28,7 @@ pub struct Cache {
 
 #[derive(Debug, Subcommand)]
 enum CacheCommand {
-    /// Print how full the cache is; with paths, how much it has of each file
+    /// Print how full the cache is; with paths, how much of each file is cached
     #[command(visible_alias = "list")]
     Ls(Files),
     /// Create the cache, or change its settings
@@ -43,13 +44,13 @@ enum CacheCommand {
     /// Remove files and directories from the cache, not from the cluster
     #[command(visible_aliases = ["rm", "remove"])]
     Drop {
-        /// Everything, of all clusters
+        /// Remove everything, for all clusters
         #[arg(long, required_unless_present = "paths", conflicts_with = "paths")]
         all: bool,
         #[command(flatten)]
         files: Files,
     },
-    /// Remove what was not read for long, and what is over the size
+    /// Remove data that has not been read for a long time, or that exceeds the size limit
     Prune(Place),
     Serve(serve::Serve),
     Token(serve::Token),

@@ -1,4 +1,4 @@
-//! `cat`: file contents to standard output.
+//! `cat`: writes file contents to standard output.
 
 use std::ffi::OsString;
 
@@ -18,8 +18,8 @@ const STDIN_BYTES: usize = 256 << 10;
 
 /// Print files
 ///
-/// Contents are verified as they are read; missing or damaged blocks are rebuilt from the others. If a file has lost
-/// data, everything before the damage is printed, and the exit code is 1.
+/// Contents are verified as they are read; missing or damaged blocks are rebuilt from the others. If a file
+/// has lost data, everything before the damage is printed, and the exit code is 1.
 #[derive(Debug, Args)]
 pub struct Cat {
     /// Start at this byte of each file
@@ -45,7 +45,7 @@ fn source(typed: OsString) -> Result<Source, String> {
 impl Cat {
     pub async fn run(self, context: &Context) -> Outcome {
         let out = &context.out;
-        // Standard input needs no cluster.
+        // Connect lazily, because reading standard input needs no cluster.
         let view = OnceCell::new();
         let files: Vec<ClusterPath> = self.paths.iter().flatten().cloned().collect();
         for source in &self.paths {
@@ -90,7 +90,7 @@ impl Cat {
             let taken = usize::try_from(left).unwrap_or(usize::MAX).min(read - skipped);
             left -= taken as u64;
             out.bytes(&buffer[skipped..skipped + taken])?;
-            // Somebody may be typing, and expects each line at once.
+            // A user may be typing, and expects each line to appear immediately.
             out.flush()?;
         }
         Ok(())

@@ -1,6 +1,8 @@
-//! `chaos`: the races of a network filesystem, on one machine. The crate `eggs_chaos` does the work.
+//! `chaos`: reproduces the races of a network filesystem on one machine. The crate `eggs_chaos` does the
+//! work.
 //!
-//! Its calls block. That is harmless here: only the task that waits for signals runs beside them.
+//! Calls into that crate block. This is harmless here, because the only other task is the one that waits for
+//! signals.
 
 mod knobs;
 mod mount;
@@ -19,13 +21,14 @@ use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::complain;
 
-/// 128 + SIGINT, as shells report it.
+/// Exit code after an interrupt: 128 + SIGINT, as shells report it.
 const INTERRUPTED: u8 = 130;
 
 /// Test programs against the races of a network filesystem, on one machine
 ///
-/// Several mounts show one plain directory, the backing. Each is a client that sees the changes of the others late, and can fail. It needs
-/// FUSE, but no cluster and no root. Under the name chaosfs, this program is `eggsctl chaos`.
+/// Several mounts show one plain directory, called the backing. Each mount is a client that sees the changes
+/// of the others with a delay, and can fail. This needs FUSE, but no cluster and no root. When invoked as
+/// chaosfs, this program runs `eggsctl chaos`.
 #[derive(Debug, Args)]
 pub struct Chaos {
     #[command(subcommand)]
@@ -60,15 +63,16 @@ impl Chaos {
     }
 }
 
-/// Unmount chaos mounts, also those whose process has died
+/// Unmount chaos mounts, including those whose process has died
 ///
-/// A mount that is in use is detached: its programs keep it, and no others find it. No other filesystem is touched.
+/// A mount that is in use is detached: programs that are using it keep it, but no others can reach it. No
+/// other filesystem is touched.
 #[derive(Debug, Args)]
 struct Umount {
     /// A mountpoint; may be repeated
     #[arg(long = "mount", value_name = "MOUNTPOINT")]
     mountpoints: Vec<PathBuf>,
-    /// Unmount all at or below this directory [default without --mount: $MOUNT_BASE]
+    /// Unmount all chaos mounts at or below this directory [default without --mount: $MOUNT_BASE]
     #[arg(long, value_name = "DIR")]
     mount_base: Option<PathBuf>,
 }
@@ -103,7 +107,8 @@ impl Umount {
 
 /// Change the knobs of running mounts, and print them
 ///
-/// Knobs that are not named stay as they are, but --preset resets all except the seed. The CHAOSFS_ variables have no effect here.
+/// Knobs that are not given keep their values, except that --preset resets all but the seed. The CHAOSFS_
+/// variables have no effect here.
 #[derive(Debug, Args)]
 #[command(mut_args(|arg| arg.env(None)))]
 struct Set {
@@ -126,10 +131,11 @@ impl Set {
     }
 }
 
-/// Make the views of all clients of a backing current, in place of a sleep
+/// Bring the views of all clients of a backing up to date, instead of sleeping
 #[derive(Debug, Args)]
 struct Settle {
-    /// One of its mounts, or a path in it [default: those of `chaos run`, else all below $MOUNT_BASE, else all]
+    /// A mount of the backing, or a path in it
+    /// [default: those of `chaos run`, else all below $MOUNT_BASE, else all]
     #[arg(value_name = "MOUNTPOINT")]
     mountpoints: Vec<PathBuf>,
 }
@@ -147,20 +153,20 @@ impl Settle {
     }
 }
 
-/// Show a race, without any preparation
+/// Demonstrate a race, without any setup
 #[derive(Debug, Args)]
 struct Demo {
     name: DemoName,
-    /// Write the log of each client there [default: $LOG_DIR]
+    /// Write each client's log to this directory [default: $LOG_DIR]
     #[arg(long, value_name = "DIR")]
     log_dir: Option<PathBuf>,
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
 enum DemoName {
-    /// The backing and the views of two clients side by side, while one writes and renames
+    /// Show the backing and the views of two clients side by side, while one client writes and renames
     Race,
-    /// Two clients make one Python environment: it breaks, and then holds under a lock
+    /// Two clients create the same Python environment: it breaks, and then works under a lock
     Venv,
 }
 
@@ -181,14 +187,15 @@ impl Demo {
     }
 }
 
-/// Prepares for work that has mounts: returns what a signal cancels, and allows many open files.
+/// Prepares for a command that runs mounts: raises the limit on open files, and returns a token that a signal
+/// cancels.
 fn signals() -> Outcome<CancellationToken> {
     eggs_daemon::descriptors::raise_limit();
     let stop = eggs_daemon::signal::shutdown().about("signals")?;
     if !ignores_hangup() {
         let mut hangup = signal(SignalKind::hangup()).about("signals")?;
         let stop = stop.clone();
-        // This task is not joined: it waits as long as the process lives.
+        // This task is never joined: it waits for the lifetime of the process.
         tokio::spawn(async move {
             hangup.recv().await;
             stop.cancel();
@@ -197,7 +204,7 @@ fn signals() -> Outcome<CancellationToken> {
     Ok(stop)
 }
 
-/// Whether SIGHUP is ignored, as under `nohup`. A handler would undo that.
+/// Returns whether SIGHUP is ignored, as under `nohup`. Installing a handler would undo that.
 fn ignores_hangup() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
@@ -212,7 +219,8 @@ fn refused(error: eggs_chaos::Error) -> Failure {
     Failure::refused("", error)
 }
 
-/// Prints a line at once. Mounts must be cleaned up also if nobody reads it.
+/// Prints and flushes a line. Errors are ignored, because mounts must be cleaned up even if standard output
+/// is closed.
 fn tell(context: &Context, line: impl std::fmt::Display) {
     let _ = context.out.line(line).and_then(|()| context.out.flush());
 }

@@ -1,4 +1,4 @@
-//! `checksum`: checksums of files in the formats that people compare.
+//! `checksum`: prints checksums of files in the formats of common tools.
 
 use std::borrow::Cow;
 
@@ -23,9 +23,9 @@ enum Algorithm {
 
 /// Print checksums of files
 ///
-/// Prints one line per file in the format of `sha256sum` and `b3sum`: a newline, carriage return or backslash in a name
-/// is written as \n, \r or \\, and the line then begins with a backslash. The CRC-32 is known from the metadata. For
-/// the other checksums the file is read, and verified on the way.
+/// Prints one line per file in the format of `sha256sum` and `b3sum`: a newline, carriage return or backslash
+/// in a name is written as \n, \r or \\, and the line then begins with a backslash. The CRC-32 comes from the
+/// metadata. For the other checksums the file is read, and verified while it is read.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  eggsctl checksum /data/f\n  eggsctl checksum -a sha256 /data/f | (cd local/data && sed 's|/data/||' | sha256sum -c)\n  eggsctl checksum -a crc32 --read /data/f"
@@ -34,7 +34,7 @@ pub struct Checksum {
     /// The kind of checksum
     #[arg(short, long, value_enum, default_value_t)]
     algorithm: Algorithm,
-    /// Read the file for its CRC-32 as well
+    /// Read the file even for a CRC-32
     #[arg(long)]
     read: bool,
     #[command(flatten)]
@@ -84,7 +84,7 @@ impl Checksum {
     }
 }
 
-/// A name in the form of the coreutils, and what its line begins with.
+/// Escapes a name as coreutils does. Returns the prefix for its line, and the escaped name.
 fn one_line(name: &[u8]) -> (&'static str, Cow<'_, [u8]>) {
     if !name.iter().any(|byte| matches!(byte, b'\n' | b'\r' | b'\\')) {
         return ("", Cow::Borrowed(name));

@@ -1,4 +1,4 @@
-//! `chmod`: permissions.
+//! `chmod`: changes permissions.
 
 use clap::Args;
 use eggs_client::{AttributeChanges, Client};
@@ -13,7 +13,7 @@ use crate::modes::octal_mode;
 /// Change permissions; links are followed
 #[derive(Debug, Args)]
 pub struct Chmod {
-    /// Permissions, octal
+    /// Permissions, in octal
     #[arg(value_name = "MODE", value_parser = octal_mode)]
     mode: u32,
     /// Files and directories

@@ -1,4 +1,4 @@
-//! `chown`: owners and groups.
+//! `chown`: changes owners and groups.
 
 use std::process::Command;
 
@@ -8,9 +8,10 @@ use eggs_trees::{ChownOptions, ClusterPath};
 use crate::context::Context;
 use crate::failure::Outcome;
 
-/// Change owners and groups; links are followed, but not those that -R finds
+/// Change owners and groups; links are followed, except those that -R finds
 ///
-/// The cluster stores numbers, which mounts show. They are not the users of `eggsctl user`, and every writer may change them.
+/// The cluster stores numeric ids, which mounts show. They are unrelated to the users of `eggsctl user`, and
+/// every writer may change them.
 #[derive(Debug, Args)]
 pub struct Chown {
     /// Change directories and everything in them
@@ -35,7 +36,7 @@ impl Chown {
     }
 }
 
-/// For clap: the numbers of a user and a group.
+/// Parses an owner into a user id and a group id, for clap.
 fn owner(typed: &str) -> Result<(Option<u32>, Option<u32>), String> {
     let (user, group) = typed.split_once(':').map_or((typed, None), |(user, group)| (user, Some(group)));
     if group.unwrap_or(user).is_empty() {
@@ -45,14 +46,14 @@ fn owner(typed: &str) -> Result<(Option<u32>, Option<u32>), String> {
     Ok((uid, group.map(|group| id("group", "group", group)).transpose()?))
 }
 
-/// `getent` knows the names of LDAP and the like, too.
+/// Resolves a number or a name to an id. Uses `getent`, which also finds names from LDAP and similar sources.
 fn id(database: &str, what: &str, typed: &str) -> Result<u32, String> {
     let named = || {
         let found = Command::new("getent").args([database, "--", typed]).output().ok()?;
         let mut fields = std::str::from_utf8(&found.stdout).ok()?.split(':');
         fields.next().filter(|name| name.eq_ignore_ascii_case(typed)).and(fields.nth(1))?.parse().ok()
     };
-    // To chown(2), the highest number means "unchanged".
+    // chown(2) treats the highest number as "unchanged".
     let id = typed.parse().ok().or_else(named).filter(|&id| id != u32::MAX);
     id.ok_or_else(|| format!("this host knows no {what} '{typed}'; use a number below {}", u32::MAX))
 }

@@ -1,4 +1,4 @@
-//! `close`: closes a cluster that everybody may use.
+//! `close`: makes an open cluster require authentication.
 
 use std::collections::BTreeSet;
 
@@ -13,20 +13,20 @@ use crate::failure::{Failure, Outcome};
 use crate::output::count;
 use crate::prompt;
 
-/// Said at the end, because only people know whether others could listen. Replacing the secret takes more than this command: see
-/// docs/internals/adr/0035.
+/// Advice that is printed at the end, because only the administrator knows whether others could have
+/// eavesdropped. Replacing the secret takes more than this command: see docs/internals/adr/0035.
 const SECRET_WAS_SENT: &str = "earlier versions sent the cluster's secret unencrypted: if others may have read it, replace it \
                                (docs/operate/access.md, \"A new secret\")";
 
 /// Close an open cluster: require authentication, permanently
 ///
-/// From then on the cluster answers only people and programs with a login, hosts with its secret, and the local user who runs it. Make
-/// the logins first: eggsctl user add NAME --role writer
+/// From then on, the cluster only accepts people and programs with a login, hosts with its secret, and the
+/// local user who runs it. Create the logins first: eggsctl user add NAME --role writer
 ///
-/// It is refused until all hosts are upgraded. A closed cluster cannot be opened again.
+/// The command is rejected until all hosts are upgraded. A closed cluster cannot be opened again.
 #[derive(Debug, Args)]
 pub struct Close {
-    /// Do not ask whether you are sure
+    /// Do not ask for confirmation
     #[arg(short, long)]
     yes: bool,
     #[command(flatten)]
@@ -53,7 +53,8 @@ impl Close {
         }
         client.close_cluster().await?;
         context.out.line("the cluster is closed")?;
-        // A host that went down a moment ago may be in the new map only.
+        // Fetch the map again, because a host that went down a moment ago may only show as down in the new
+        // one.
         let map = client.cluster_map().await.unwrap_or(map);
         let unreachable = unreachable(&map);
         if !unreachable.is_empty() {
@@ -69,12 +70,13 @@ impl Close {
     }
 }
 
-/// Whether the cluster was created by 0.1.0, which did not encrypt. Later versions store a time for which everything is kept.
+/// Returns whether the cluster was created by 0.1.0, which did not encrypt. Later versions store a nonzero
+/// grace period.
 fn is_of_earlier_version(map: &pb::ClusterMapReply) -> bool {
     map.grace_ns == 0
 }
 
-/// The hosts with services from which the registry gets no heartbeats at this moment.
+/// Returns the hosts with services from which the registry currently receives no heartbeats.
 fn unreachable(map: &pb::ClusterMapReply) -> BTreeSet<String> {
     let hosts = hosts(map).into_iter().filter(|host| host.stores_alive < host.stores);
     let mut unreachable: BTreeSet<String> = hosts.map(|host| host.name).collect();

@@ -1,8 +1,9 @@
-//! `complete`: prints names that fit at the end of a command line. The scripts of `completions` run it while somebody
-//! types.
+//! `complete`: prints names that fit at the end of a command line. The scripts of `completions` run it while
+//! somebody types.
 //!
-//! The answer comes within [`TIMEOUT`], whatever the cluster does. Its first line is `only`, or `files` if files of
-//! this host fit as well. Each other line is a name, without quotes. Exit code 1: no name fits there.
+//! The answer comes within [`TIMEOUT`], whatever the cluster does. Its first line is `only`, or `files` if
+//! files of this host fit as well. Each other line is a name, without quotes. Exit code 1: no name fits
+//! there.
 
 mod line;
 
@@ -149,7 +150,8 @@ fn groups(typed: &str) -> Vec<String> {
     words.chain(numbers).collect()
 }
 
-/// Every disk by the first of its names that begins like this: its folder, if no other disk has that, HOST:/FOLDER, its id.
+/// Every disk by the first of its names that begins like this: its folder, if no other disk has that,
+/// HOST:/FOLDER, its id.
 fn disks(map: &pb::ClusterMapReply, typed: &str) -> Vec<String> {
     let mut folders = BTreeMap::<&str, usize>::new();
     for disk in &map.block_services {

@@ -1,6 +1,7 @@
 //! `completions`: what a shell needs to complete our command lines.
 //!
-//! The scripts have the words of the program. In bash, zsh and fish they also run `eggsctl complete` for names in the cluster.
+//! The scripts have the words of the program. In bash, zsh and fish they also run `eggsctl complete` for
+//! names in the cluster.
 
 use clap::{Args, Command};
 use clap_complete::Shell;
@@ -8,8 +9,8 @@ use clap_complete::Shell;
 use crate::context::Context;
 use crate::failure::Outcome;
 
-/// Functions that ask for names. In bash and zsh they have the name of the generated function, and call that one for
-/// everything else.
+/// Functions that ask for names. In bash and zsh they have the name of the generated function, and call that
+/// one for everything else.
 const BASH: &str = include_str!("completions/names.bash");
 const ZSH: &str = include_str!("completions/names.zsh");
 const FISH: &str = include_str!("completions/names.fish");
@@ -22,7 +23,8 @@ const FISH: &str = include_str!("completions/names.fish");
 ///
 /// eggsctl completions bash > ~/.local/share/bash-completion/completions/eggsctl
 ///
-/// In bash, zsh and fish paths in the cluster and names of hosts, disks and snapshots are completed too, while a cluster answers.
+/// In bash, zsh and fish paths in the cluster and names of hosts, disks and snapshots are completed too,
+/// while a cluster answers.
 #[derive(Debug, Args)]
 pub struct Completions {
     #[arg(value_enum)]

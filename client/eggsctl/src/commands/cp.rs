@@ -12,15 +12,17 @@ use crate::{copies, progress};
 
 /// Copy files, links and (with -r) directories within the cluster
 ///
-/// Copies into DST if that is a directory, else to exactly DST. Keeps permissions, the extended attributes of users,
-/// and the headers, tags and checksums of S3; with -p also times, owners and ACLs.
-/// With --at, an old version can be copied to its own name.
+/// Copies into DST if that is a directory, else to exactly DST. Keeps permissions, the extended attributes of
+/// users, and the headers, tags and checksums of S3; with -p also times, owners and ACLs. With --at, an old
+/// version can be copied to its own name.
 ///
-/// Where the policy `share` is on, a copy borrows the bytes of its original: it is instant and takes no space, and either
-/// file can be changed or removed. Bytes are stored again if the policies of DST ask for another layout.
+/// Where the policy `share` is on, a copy borrows the bytes of its original: it is instant and takes no
+/// space, and either file can be changed or removed. Bytes are stored again if the policies of DST ask for
+/// another layout.
 ///
-/// If it is interrupted, run the same command again within an hour: files of 64 MiB or more continue where they
-/// stopped. If it has made the directory DST, add -T, because SRC would be copied into DST the second time.
+/// If it is interrupted, run the same command again within an hour: files of 64 MiB or more continue where
+/// they stopped. If it has made the directory DST, add -T, because SRC would be copied into DST the second
+/// time.
 #[derive(Debug, Args)]
 pub struct Cp {
     /// Copy directories and everything in them

@@ -8,8 +8,8 @@ use crate::failure::Outcome;
 
 /// Create a small file of three spans, each stored in a different way
 ///
-/// It contains `hello, world` and ten zero bytes: one span in the metadata, one in blocks, one empty. Use it to try
-/// `eggsctl stat`, and for tests.
+/// It contains `hello, world` and ten zero bytes: one span in the metadata, one in blocks, one empty. Use it
+/// to try `eggsctl stat`, and for tests.
 #[derive(Debug, Args)]
 pub struct CreateTestFile {
     /// The file to create

@@ -10,14 +10,16 @@ use crate::failure::Outcome;
 
 /// Print a link that logs a browser in to the dashboard
 ///
-/// The link works once, within ten minutes, and from any machine that reaches the host in it. The browser then has your name and role for
-/// a day, or until that host restarts. An open cluster needs no login, but only a link made with its secret can drain disks or add users.
+/// The link works once, within ten minutes, and from any machine that reaches the host in it. The browser
+/// then has your name and role for a day, or until that host restarts. An open cluster needs no login, but
+/// only a link made with its secret can drain disks or add users.
 #[derive(Debug, Args)]
 pub struct Dashboard {
     /// Give the browser a lower role than yours
     #[arg(long)]
     role: Option<LowerRole>,
-    /// The registry host whose dashboard you want, by a name that its certificate has [default: the first one that answers]
+    /// The registry host whose dashboard you want, by a name that its certificate has
+    /// [default: the first one that answers]
     #[arg(long, value_name = "HOST:PORT", value_parser = eggs_daemon::args::advertised_address)]
     address: Option<String>,
     #[command(flatten)]

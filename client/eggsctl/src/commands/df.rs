@@ -21,15 +21,16 @@ use crate::own_part::OwnPart;
 use crate::stderr::warn;
 use crate::tables::{collection_line, disk_table, sort_disks};
 
-/// `df` is run when shards are down, too. It waits this long for the totals, which leaves time for the stored ones.
+/// `df` is run when shards are down, too. It waits this long for the totals, which leaves time for the stored
+/// ones.
 const TOTALS_MAX: Duration = Duration::from_secs(6);
 
 /// Print space used and free, by storage class and by disk
 ///
 /// The last lines say how much more the policies of / can store, and what is stored: live data and history.
-/// Those are sizes as files are read. The disks hold more for
-/// redundancy, and less where files share contents, have holes, or are small enough to be kept with their names.
-/// `eggsctl du --past -h -d 1` says in which directories they are.
+/// Those are sizes as files are read. The disks hold more for redundancy, and less where files share
+/// contents, have holes, or are small enough to be kept with their names. `eggsctl du --past -h -d 1` says in
+/// which directories they are.
 ///
 /// Users without a role in the cluster get their granted directories instead.
 #[derive(Debug, Args)]

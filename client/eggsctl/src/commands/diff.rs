@@ -12,9 +12,9 @@ use crate::failure::Outcome;
 
 /// Print what has changed between two times or snapshots
 ///
-/// Each line has `added`, `removed`, `modified`, `attributes` or `moved`, a tab, and the path. A directory ends with `/`.
-/// What came and went in between is not printed; `eggsctl log` has that. Only directories in which something has
-/// changed are read.
+/// Each line has `added`, `removed`, `modified`, `attributes` or `moved`, a tab, and the path. A directory
+/// ends with `/`. What came and went in between is not printed; `eggsctl log` has that. Only directories in
+/// which something has changed are read.
 #[derive(Debug, Args)]
 #[command(after_help = format!("Times are {}.", times::FORMS))]
 pub struct Diff {

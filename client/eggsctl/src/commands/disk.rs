@@ -32,8 +32,8 @@ enum DiskCommand {
     Ls(JsonFlag),
     /// Add disks to this host
     ///
-    /// Waits until this host may stop, changes the settings, restarts the service of the disks, and waits until they are served. It needs
-    /// root. Example: eggsctl disk add /disks/3
+    /// Waits until this host may stop, changes the settings, restarts the service of the disks, and waits
+    /// until they are served. It needs root. Example: eggsctl disk add /disks/3
     Add {
         /// An empty directory; the class is FLASH without one. Or a bucket, as in s3://bucket/prefix:CLOUD
         #[arg(value_name = "PATH[:CLASS]", required = true)]
@@ -47,8 +47,8 @@ enum DiskCommand {
     },
     /// Replace a disk of this host
     ///
-    /// Adds the new disk, moves or rebuilds the blocks of the old one, and takes that off the list. It needs root, and can be repeated.
-    /// Example: eggsctl disk replace /disks/1
+    /// Adds the new disk, moves or rebuilds the blocks of the old one, and takes that off the list. It needs
+    /// root, and can be repeated. Example: eggsctl disk replace /disks/1
     Replace {
         /// The old disk, by its id or its directory
         #[arg(value_name = "DISK")]
@@ -56,7 +56,8 @@ enum DiskCommand {
         /// The directory of the new one [default: that of the old one, which is lost]
         #[arg(value_name = "PATH[:CLASS]")]
         new: Option<eggs_setup::Disk>,
-        /// Remove the old one although it is only silent, or other disks are down, too. Do not wait until this host may stop
+        /// Remove the old one although it is only silent, or other disks are down, too. Do not wait until
+        /// this host may stop
         #[arg(short, long)]
         yes: bool,
         /// Show the files that it would write, and change nothing
@@ -65,9 +66,9 @@ enum DiskCommand {
     },
     /// Drain disks that work: they take no new blocks, and the janitor moves their blocks to others
     ///
-    /// A block is copied before it is removed, and layouts follow the drives that are left. You can undo this until you
-    /// remove the disk. Example: eggsctl disk drain 0x00c0ffee00c0ffee --wait; later: eggsctl disk drain
-    /// 0x00c0ffee00c0ffee --undo
+    /// A block is copied before it is removed, and layouts follow the drives that are left. You can undo this
+    /// until you remove the disk. Example: eggsctl disk drain 0x00c0ffee00c0ffee --wait; later: eggsctl disk
+    /// drain 0x00c0ffee00c0ffee --undo
     Drain {
         #[command(flatten)]
         chosen: Chosen,
@@ -80,9 +81,9 @@ enum DiskCommand {
     },
     /// Remove disks that are permanently lost or cannot be trusted: their blocks are rebuilt on others
     ///
-    /// The janitor rebuilds the blocks of a disk that was down for --lost-after by itself, but uses that disk again if it returns. A removed
-    /// disk no longer counts for the redundancy, and is not read any more, so use `disk drain` for a disk that works. Example: eggsctl disk remove
-    /// 0x00c0ffee00c0ffee --wait
+    /// The janitor rebuilds the blocks of a disk that was down for --lost-after by itself, but uses that disk
+    /// again if it returns. A removed disk no longer counts for the redundancy, and is not read any more, so
+    /// use `disk drain` for a disk that works. Example: eggsctl disk remove 0x00c0ffee00c0ffee --wait
     #[command(visible_aliases = ["rm", "decommission"])]
     Remove {
         #[command(flatten)]
@@ -93,15 +94,15 @@ enum DiskCommand {
     },
     /// Take drained or removed disks off the list
     ///
-    /// They must be down or lost, and have no blocks left to rebuild.
-    /// Until then `disk ls` shows them, so that you do not overlook what must still be repaired. A disk that comes
-    /// back later counts as a new one. `eggsctl up` makes a new disk in the empty or missing directory of a disk that
-    /// is off the list, or was removed and is empty, at its next start. Example: eggsctl disk forget 0x00c0ffee00c0ffee
+    /// They must be down or lost, and have no blocks left to rebuild. Until then `disk ls` shows them, so
+    /// that you do not overlook what must still be repaired. A disk that comes back later counts as a new
+    /// one. `eggsctl up` makes a new disk in the empty or missing directory of a disk that is off the list,
+    /// or was removed and is empty, at its next start. Example: eggsctl disk forget 0x00c0ffee00c0ffee
     Forget(Chosen),
     /// Choose how many drives may be lost at once
     ///
-    /// It holds for all files without a policy `span`. They get more parity by themselves, but less only by `eggsctl restripe`. Example:
-    /// eggsctl disk set-losses 1
+    /// It holds for all files without a policy `span`. They get more parity by themselves, but less only by
+    /// `eggsctl restripe`. Example: eggsctl disk set-losses 1
     SetLosses {
         /// 0 to 8, or auto for the default of the present drives: one of two or three, and two of more
         #[arg(value_name = "N", value_parser = losses)]
@@ -130,13 +131,15 @@ enum DiskCommand {
 /// Which disks.
 #[derive(Debug, Args)]
 struct Chosen {
-    /// Disks, by the id that `eggsctl disk ls` prints, by HOST:/PATH, or by the directory if only one disk has it
+    /// Disks, by the id that `eggsctl disk ls` prints, by HOST:/PATH, or by the directory if only one disk
+    /// has it
     #[arg(value_name = "DISK", required_unless_present = "host")]
     disks: Vec<String>,
     /// All disks of this host
     #[arg(long, value_name = "HOST")]
     host: Option<String>,
-    /// Do not ask if files would survive less. With `remove`, also remove disks that can be read, or several at once
+    /// Do not ask if files would survive less. With `remove`, also remove disks that can be read, or several
+    /// at once
     #[arg(short, long)]
     yes: bool,
     #[command(flatten)]
@@ -233,7 +236,8 @@ impl Disk {
 }
 
 impl Chosen {
-    /// Sets and clears flags, and returns the ids of the disks. `is_careful`: refuses if removing them may lose files.
+    /// Sets and clears flags, and returns the ids of the disks. `is_careful`: refuses if removing them may
+    /// lose files.
     async fn change(&self, context: &Context, set: u32, clear: u32, is_careful: bool) -> Outcome<Vec<u64>> {
         let client = context.admin(&self.secret).await?;
         let map = heard_map(client).await?;

@@ -12,14 +12,13 @@ use crate::failure::{Failure, Outcome};
 
 /// Check the cluster, and say how to solve each problem
 ///
-/// Checks hosts, clocks, versions, disks, space, failure domains and settings, whether this machine can reach every service, and
-/// the logins of its mounts.
-/// Problems come first, each with what to do about it. Notes name things that work, but perhaps not as you want. The exit code is 1 if
-/// there are problems.
+/// Checks hosts, clocks, versions, disks, space, failure domains and settings, whether this machine can reach
+/// every service, and the logins of its mounts. Problems come first, each with what to do about it. Notes
+/// name things that work, but perhaps not as you want. The exit code is 1 if there are problems.
 #[derive(Debug, Args)]
 pub struct Doctor {
-    /// Also store a file of each layout that the policies name, and read all its blocks back. The files get no names, and are removed
-    /// at once
+    /// Also store a file of each layout that the policies name, and read all its blocks back. The files get
+    /// no names, and are removed at once
     #[arg(long)]
     write: bool,
     #[command(flatten)]

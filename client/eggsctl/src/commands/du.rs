@@ -14,8 +14,8 @@ use crate::output::{JsonPath, JsonStored, size, stored_remark};
 
 /// Print the sizes of directories
 ///
-/// Adds up the sizes of files as they are read. On disks they take more space because of their redundancy: `eggsctl df` prints
-/// how much is left. A directory is printed after those in it.
+/// Adds up the sizes of files as they are read. On disks they take more space because of their redundancy:
+/// `eggsctl df` prints how much is left. A directory is printed after those in it.
 ///
 /// The cluster knows these sums, so they come at once for a tree of any size. With --at, the tree is listed.
 ///
@@ -29,8 +29,8 @@ pub struct Du {
     /// Print only directories at most this far below PATH
     #[arg(short = 'd', long, value_name = "N")]
     max_depth: Option<u32>,
-    /// Print columns: live data, history (deleted files and old versions), and the part of that which only snapshots keep. Deleted
-    /// directories are printed, too
+    /// Print columns: live data, history (deleted files and old versions), and the part of that which only
+    /// snapshots keep. Deleted directories are printed, too
     #[arg(short, long, conflicts_with = "at")]
     past: bool,
     /// If a shard is slow, read every directory instead of printing sums that may be old

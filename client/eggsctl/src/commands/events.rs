@@ -14,11 +14,12 @@ use crate::output::{json_time, table};
 
 /// Show what has happened to the cluster, or who has changed it
 ///
-/// Events are the beginnings and ends of problems, such as a host that is down or a repair, and new hosts and disks. The newest comes last.
-/// The cluster keeps 5,000 events, and 10,000 entries of the audit log.
+/// Events are the beginnings and ends of problems, such as a host that is down or a repair, and new hosts and
+/// disks. The newest comes last. The cluster keeps 5,000 events, and 10,000 entries of the audit log.
 #[derive(Debug, Args)]
 pub struct Events {
-    /// Show the audit log: changes of users, hosts, disks, snapshots and exports. A closed cluster shows it only to admins
+    /// Show the audit log: changes of users, hosts, disks, snapshots and exports. A closed cluster shows it
+    /// only to admins
     #[arg(long)]
     audit: bool,
     /// Show the last N

@@ -15,8 +15,9 @@ use crate::output::{json_time, table};
 
 /// Keep directories in buckets, with every file under its own path
 ///
-/// Every minute the janitor sends what has changed, and deletes what was deleted. Any tool for buckets reads the result. The janitor needs
-/// the bucket's credentials in its environment. Links, special files and empty directories are left out.
+/// Every minute the janitor sends what has changed, and deletes what was deleted. Any tool for buckets reads
+/// the result. The janitor needs the bucket's credentials in its environment. Links, special files and empty
+/// directories are left out.
 #[derive(Debug, Args)]
 pub struct Export {
     #[command(subcommand)]

@@ -14,16 +14,17 @@ use crate::output::{count, counts};
 
 /// Check the whole cluster's metadata; exit code 1 when something is wrong
 ///
-/// Every shard checks its rows, and every directory must have one name and lead up to the root. The cluster may be in
-/// use, so what looks wrong is checked again until it is certain.
+/// Every shard checks its rows, and every directory must have exactly one name and be connected to the root.
+/// The cluster may be in use, so suspected problems are checked again until they are confirmed.
 ///
-/// It changes only loans, which keep a file stored while others share its contents. Run by an admin, it makes missing loans again and
-/// ends those that no file needs.
+/// The check modifies only loans, the references that keep a file stored while other files share its
+/// contents. When run by an admin, it recreates missing loans and releases loans that no file needs.
 ///
-/// The number of directories includes deleted ones, which are not reached from the root.
+/// The number of directories includes deleted directories, which are not reachable from the root.
 #[derive(Debug, Args)]
 pub struct Fsck {
-    /// Also list the buckets, and report objects among their blocks that belong to no file. Nothing is erased. Needs the cluster secret
+    /// Also list the buckets, and report objects among their blocks that belong to no file. Nothing is
+    /// erased. Needs the cluster secret
     #[arg(long)]
     buckets: bool,
     #[command(flatten)]
@@ -43,7 +44,7 @@ struct JsonReport {
     directories_reached: u64,
     entries: u64,
     orphans: u64,
-    /// Purged files that stay because others share their contents.
+    /// Number of purged files that are still stored because other files share their contents.
     nameless_files: u64,
     loans_returned: u64,
     loans_restored: u64,

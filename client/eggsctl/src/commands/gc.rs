@@ -1,4 +1,4 @@
-//! `gc`: shows and controls the collection of deleted files and old versions.
+//! `gc`: shows and controls the garbage collection of deleted files and old versions.
 
 use clap::{Args, Subcommand};
 use eggs_client::upkeep::Upkeep;
@@ -13,15 +13,15 @@ use crate::failure::Outcome;
 use crate::output::{JsonPath, Out, count, json_time, size};
 use crate::tables::{collection_line, more_old_policies};
 
-/// What to do about a full cluster.
+/// Advice that is printed when the cluster is full.
 pub const ADVICE: &str = "deleted files take space until garbage collection (`eggsctl gc status`); \
                           `eggsctl purge` removes them at once";
 
 /// Show and control garbage collection, which frees the space of deleted files
 ///
-/// The cluster removes deleted files and old versions permanently when no policy and no snapshot keeps them any more. It
-/// does so by itself, in the background. `eggsctl policy set` sets their retention, and `eggsctl purge` removes
-/// them at once.
+/// The cluster removes deleted files and old versions permanently when no policy and no snapshot keeps them
+/// any more. This happens automatically, in the background. `eggsctl policy set` sets their retention, and
+/// `eggsctl purge` removes them immediately.
 #[derive(Debug, Args)]
 pub struct Gc {
     #[command(subcommand)]
@@ -32,9 +32,10 @@ pub struct Gc {
 enum GcCommand {
     /// Print how much was removed, how much is due, and how much only snapshots keep
     Status(GcStatus),
-    /// Look for what is due now, instead of waiting for the next regular scan. This also ends a pause, and the doubt after a restore or a copy
+    /// Start collecting now, instead of waiting for the next regular scan. This also resumes collection if it
+    /// was paused, or was suspended after a restore or a copy
     Run(GcRun),
-    /// Remove nothing, and let nothing expire, until `gc run`
+    /// Pause all removal and expiry until `gc run`
     Pause(SecretArgs),
 }
 
@@ -49,23 +50,25 @@ struct GcRun {
     /// Remove nothing, but print every name that is due, with its size
     #[arg(long)]
     dry_run: bool,
-    /// Declare the hosts' clocks right, after `status` has reported that they jumped. If they are ahead, locks and history end early
+    /// Confirm that the hosts' clocks are correct, after `status` has reported that they jumped. If they are
+    /// ahead, locks and history expire early
     #[arg(long, conflicts_with = "dry_run")]
     trust_clock: bool,
-    /// Give up the changes that only a backup has, after `status` has reported it
+    /// Discard the changes that exist only in a backup, after `status` has reported them
     #[arg(long, conflicts_with_all = ["dry_run", "trust_clock"])]
     discard_newer: bool,
     #[command(flatten)]
     json: JsonFlag,
     #[command(flatten)]
     secret: SecretArgs,
-    /// Only what was deleted in this directory and below; `*`, `?` and `[` in its name are ordinary characters
+    /// Collect only what was deleted in this directory and below; `*`, `?` and `[` in its name are ordinary
+    /// characters
     #[arg(value_name = "PATH", value_parser = crate::args::path(), default_value = "/")]
     path: ClusterPath,
 }
 
-/// Says what to do about a directory that [`old_policies`] names. The policy of a deleted directory cannot be set, and only its inode is
-/// known.
+/// Returns advice for a directory that [`old_policies`] has listed. A deleted directory gets different
+/// advice, because its policy cannot be set and only its inode is known.
 fn old_policy_message(path: &str) -> String {
     let what = format!("{path}: its policy was set by an earlier version and keeps everything");
     if path.starts_with('/') {
@@ -96,7 +99,7 @@ impl GcStatus {
             return out.json(&collection);
         }
         out.line(collection_line(&collection))?;
-        // The line above says whether it is paused.
+        // The previous line of output already shows whether collection is paused.
         if !collection.state.is_empty() && !collection.paused {
             out.line(escape(collection.state.as_bytes()))?;
         }
@@ -124,7 +127,7 @@ struct JsonDue {
 impl GcRun {
     async fn begin(&self, context: &Context) -> Outcome {
         let mut client = context.client().await?.clone();
-        // A mistyped path must not end a pause.
+        // Resolve the path first, so that a mistyped path does not resume a paused collection.
         let directory = client.directory(self.path.as_bytes()).await.about(&self.path)?.inode();
         let map = heard_map(&client).await?;
         let ends_late_locks = self.trust_clock && eggs_proto::doubt::late_locks(&map).is_some();

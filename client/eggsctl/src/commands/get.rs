@@ -18,18 +18,19 @@ use crate::{copies, progress};
 
 /// Copy files and directories out of the cluster
 ///
-/// A single file is copied to DST, or into DST if that is a directory. With -r, the contents of a single directory are
-/// copied into DST, which is made if it does not exist. With several sources, or a `/` at the end of DST, DST must be a
-/// directory, and every source is copied into it under its own name.
+/// A single file is copied to DST, or into DST if that is a directory. With -r, the contents of a single
+/// directory are copied into DST, which is created if it does not exist. With several sources, or a `/` at
+/// the end of DST, DST must be a directory, and every source is copied into it under its own name.
 ///
-/// Keeps permissions, modification times and extended attributes, and with -r also pipes, sockets, and symbolic links in
-/// directories; root also keeps owners and devices. A file is written under a temporary name and renamed when it is
-/// complete. If DST is a device, pipe or link, the copy is written to it.
+/// Preserves permissions, modification times and extended attributes, and with -r also pipes, sockets, and
+/// symbolic links in directories. When run as root, it also preserves owners and devices. A file is written
+/// under a temporary name and renamed when it is complete. If DST is a device, pipe or link, the copy is
+/// written to it.
 ///
-/// Local files with the same names are overwritten, and cannot be restored. With -r, those that differ in size or
-/// time are named, and the others are counted.
+/// Local files with the same names are overwritten, and cannot be restored. With -r, overwritten files that
+/// differ in size or time are listed, and the rest are only counted.
 ///
-/// If it is interrupted, run the same command again: files of 64 MiB or more continue where they stopped.
+/// If the copy is interrupted, run the same command again: files of 64 MiB or more resume where they stopped.
 #[derive(Debug, Args)]
 pub struct Get {
     /// Copy directories and everything in them
@@ -38,8 +39,8 @@ pub struct Get {
     /// Refuse to replace a local file
     #[arg(short = 'n', long)]
     no_clobber: bool,
-    /// Also copy files that have lost data, with zeros in place of the unreadable ranges. Each range is printed, and the
-    /// exit code is 1 if there are any. An interrupted copy starts again from the beginning
+    /// Also copy files that have lost data, with zeros in place of the unreadable ranges. Each range is
+    /// printed, and the exit code is 1 if there are any. An interrupted copy starts again from the beginning
     #[arg(long)]
     salvage: bool,
     /// Print the unreadable ranges that --salvage finds as JSON
@@ -57,7 +58,7 @@ pub struct Get {
 
 #[derive(Debug, Serialize)]
 struct JsonReport {
-    /// The number of complete copies.
+    /// Number of files that were copied completely.
     copied_files: u64,
     copied_bytes: u64,
     incomplete: Vec<JsonIncomplete>,

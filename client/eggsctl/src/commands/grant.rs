@@ -13,27 +13,29 @@ use crate::failure::{Failure, Outcome};
 use crate::progress::Line;
 use crate::roles::{GrantedRole, or_group};
 
-/// The first pause between two looks at the grant. It doubles up to `PAUSE_MAX`.
+/// Initial delay between two polls of the grant's state. The delay doubles up to `PAUSE_MAX`.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// A shorter wait is not mentioned.
+/// Time after which a progress line is shown while waiting for the grant.
 const SHOWN_AFTER: Duration = Duration::from_secs(3);
 
 /// Give a user or group a role in a directory and everything below it
 ///
-/// Grants add to the user's role in the cluster, and stay with a directory that is moved. After the first grant on a directory, the
-/// janitor marks all that is in it, and this command waits for that. From then on, what is moved into or out of the directory is copied.
-/// Unsigned requests of S3 have the grants of the user `anonymous`, and in snapshots those of `anonymous-history`.
-/// Admins of the cluster grant everywhere, and those of a directory within it. Example: eggsctl grant ann /team/x writer
+/// Grants add to the user's role in the cluster, and follow a directory when it is moved. After the first
+/// grant on a directory, the janitor marks everything in it, and this command waits for that to finish. From
+/// then on, anything that is moved into or out of the directory is copied. Unsigned S3 requests have the
+/// grants of the user `anonymous`, and in snapshots the grants of `anonymous-history`. Cluster admins can
+/// grant anywhere, and the admins of a directory can grant within it. Example: eggsctl grant ann /team/x
+/// writer
 #[derive(Debug, Args)]
 pub struct Grant {
-    /// The name, as `eggsctl user ls` prints it, or group:NAME
+    /// The user's name, as `eggsctl user ls` prints it, or group:NAME
     #[arg(value_name = "USER")]
     user: String,
     /// The directory
     #[arg(value_name = "PATH", value_parser = crate::args::path())]
     path: ClusterPath,
-    /// What the user may do there. It replaces an earlier grant on this directory
+    /// The user's role in the directory. Replaces an earlier grant on this directory
     #[arg(value_name = "ROLE", value_enum)]
     role: GrantedRole,
     /// Do not wait until the tree is marked
@@ -48,7 +50,7 @@ impl Grant {
         let client = context.admin(&self.secret).await?;
         let grant = client.grant(&self.user, &self.path, self.role.into()).await.about(&self.path);
         let grant = grant.map_err(|error| or_group(error.into(), &self.user))?;
-        // The grant is made, whether this is answered or not.
+        // The grant already exists, so an error from this query is ignored.
         if let Ok(Some(wider)) = client.wider_right(&self.user, &self.path, Some(grant.role)).await {
             context
                 .out

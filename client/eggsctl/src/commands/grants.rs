@@ -1,4 +1,4 @@
-//! `grants`: who has which role in which directory.
+//! `grants`: lists the roles that users have in directories.
 
 use clap::Args;
 use eggs_trees::DirectoryPaths;
@@ -13,11 +13,12 @@ use crate::roles::{or_group, state};
 
 /// List the roles that users have in directories
 ///
-/// Admins see those of all users. Others see their own, those of their groups, and those in directories whose admins they are.
-/// The state is "path not checked" if a shard has not answered within seconds.
+/// Admins see the grants of all users. Other users see their own grants, the grants of their groups, and the
+/// grants in directories that they administer. The state is "path not checked" if a shard has not replied
+/// within a few seconds.
 #[derive(Debug, Args)]
 pub struct Grants {
-    /// Only those of this user and its groups, or of group:NAME
+    /// List only the grants of this user and its groups, or of group:NAME
     #[arg(value_name = "USER")]
     user: Option<String>,
     #[command(flatten)]

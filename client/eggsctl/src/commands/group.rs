@@ -1,4 +1,4 @@
-//! `group`: users that get their grants together.
+//! `group`: manages groups of users that share grants.
 
 use clap::{Args, Subcommand};
 use eggs_client::UserGroup;
@@ -13,7 +13,8 @@ use crate::output::table;
 
 /// Manage groups of users, which get grants together
 ///
-/// `eggsctl grant group:NAME PATH ROLE` grants to a group. These groups have nothing to do with the gids of files.
+/// `eggsctl grant group:NAME PATH ROLE` grants to a group. These groups have nothing to do with the gids of
+/// files.
 #[derive(Debug, Args)]
 #[command(visible_alias = "groups")]
 pub struct Group {
@@ -23,34 +24,34 @@ pub struct Group {
 
 #[derive(Debug, Subcommand)]
 enum GroupCommand {
-    /// Add users to a group, which is made if it is missing
+    /// Add users to a group, creating the group if it does not exist
     ///
     /// Example: eggsctl group add lab ann bob
     Add {
-        /// Its name: letters, digits and . _ - @
+        /// The group's name: letters, digits and . _ - @
         #[arg(value_name = "GROUP")]
         group: String,
-        /// The names, as `eggsctl user ls` prints them
+        /// The users' names, as `eggsctl user ls` prints them
         #[arg(value_name = "USER")]
         users: Vec<String>,
         #[command(flatten)]
         secret: SecretArgs,
     },
-    /// Take users out of a group: their programs lose its grants within seconds
+    /// Remove users from a group: their programs lose its grants within seconds
     Leave {
-        /// The name, as `eggsctl group ls` prints it
+        /// The group's name, as `eggsctl group ls` prints it
         #[arg(value_name = "GROUP")]
         group: String,
-        /// The members
+        /// The members to remove
         #[arg(value_name = "USER", required = true)]
         users: Vec<String>,
         #[command(flatten)]
         secret: SecretArgs,
     },
-    /// Remove a group with its grants. Its members stay users
+    /// Remove a group and its grants. The users in it are not removed
     #[command(visible_alias = "remove")]
     Rm {
-        /// The name, as `eggsctl group ls` prints it
+        /// The group's name, as `eggsctl group ls` prints it
         #[arg(value_name = "GROUP")]
         group: String,
         #[command(flatten)]
@@ -88,7 +89,7 @@ impl Group {
     }
 }
 
-/// People also type a group as `eggsctl grants` prints it.
+/// Strips the `group:` prefix, because users may type a group's name the way `eggsctl grants` prints it.
 fn bare(group: &str) -> &str {
     group.strip_prefix(GROUP_PREFIX).unwrap_or(group)
 }

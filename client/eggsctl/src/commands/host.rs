@@ -1,4 +1,4 @@
-//! `host`: the machines of the cluster.
+//! `host`: manages the machines of the cluster.
 
 mod drain;
 mod join;
@@ -34,23 +34,26 @@ enum HostCommand {
     Ls(JsonFlag),
     /// Create a closed cluster, with this machine as its first host
     ///
-    /// Writes the settings to /etc/eggsfs, starts the services with systemd, logs you in, and prints a command for each other host. It
-    /// needs root, and can be repeated. Example: eggsctl host init --disk /disks/0 /disks/1 /disks/2
+    /// Writes the settings to /etc/eggsfs, starts the services with systemd, logs you in, and prints a
+    /// command for each other host. It needs root, and can be repeated. Example: eggsctl host init --disk
+    /// /disks/0 /disks/1 /disks/2
     Init(HostInit),
-    /// Print a line that lets one new host into the cluster, within an hour
+    /// Print an invitation line that lets one new host join the cluster within an hour
     ///
-    /// The host exchanges the line for the cluster's secret, which works once. Send it as you would a password. Example: eggsctl host
-    /// invite
+    /// The new host exchanges the line for the cluster's secret. The line works only once. Send it as you
+    /// would a password. Example: eggsctl host invite
     Invite(HostInvite),
-    /// Make this machine a host of the cluster that has invited it
+    /// Add this machine to the cluster that has invited it
     ///
-    /// Gets the cluster's secret, writes the settings, starts the services, and waits until they serve. It needs root, and can be
-    /// repeated. Example: eggsctl host join LINE --disk /disks/0 /disks/1 /disks/2
+    /// Fetches the cluster's secret, writes the settings, starts the services, and waits until they are
+    /// ready. It needs root, and can be repeated. Example: eggsctl host join LINE --disk /disks/0 /disks/1
+    /// /disks/2
     Join(HostJoin),
-    /// Make this machine the successor of a host that is permanently lost
+    /// Replace a permanently lost host with this machine
     ///
-    /// Joins under its name, removes its lost disks, and waits until their blocks are rebuilt and the cluster is healthy. Disks that were
-    /// moved here keep their blocks. Example: eggsctl host replace eggs2 LINE --disk /disks/0 /disks/1 /disks/2
+    /// Joins under the lost host's name, removes its lost disks, and waits until their blocks are rebuilt and
+    /// the cluster is healthy. Disks that were moved to this machine keep their blocks. Example: eggsctl host
+    /// replace eggs2 LINE --disk /disks/0 /disks/1 /disks/2
     Replace(HostReplace),
     Drain(Drain),
     MayStop(MayStop),

@@ -21,8 +21,8 @@ use crate::output::{extend, hex, table, with_path};
 
 /// Read, set and watch keys: values of up to 4 KiB that can expire
 ///
-/// A key has a path in a directory that exists, but it is not a file: ls and mounts do not show it, and it has no history. Every put gives it
-/// a higher number.
+/// A key has a path in an existing directory, but it is not a file: ls and mounts do not show it, and it has
+/// no history. Every put gives the key a higher version number.
 #[derive(Debug, Args)]
 pub struct Key {
     #[command(subcommand)]
@@ -41,13 +41,14 @@ enum KeyCommand {
     },
     /// Set a key and print its number, or hold it while a command runs
     ///
-    /// With a command, the key is renewed while that runs, and removed when it ends. The command runs as under `eggsctl lock`, and is killed
-    /// if the key is replaced or removed. Example: eggsctl key put --if-absent /workers/ada 10.0.0.7:80 -- ./worker
+    /// With a command, the key is renewed while the command runs, and removed when it exits. The command runs
+    /// as under `eggsctl lock`, and is killed if the key is replaced or removed. Example: eggsctl key put
+    /// --if-absent /workers/ada 10.0.0.7:80 -- ./worker
     Put(KeyPut),
     /// Remove a key
     #[command(visible_alias = "remove")]
     Rm {
-        /// Only if it has this number
+        /// Remove the key only if it has this number
         #[arg(long = "if", value_name = "NUMBER")]
         number: Option<u64>,
         /// The key
@@ -65,10 +66,10 @@ enum KeyCommand {
         #[command(flatten)]
         json: JsonFlag,
     },
-    /// Print keys as they are, and then their changes
+    /// Print the current keys, and then follow their changes
     ///
-    /// The lines are `put PATH NUMBER VALUE` and `rm PATH`, with tabs between the fields. Of changes in quick succession only the last may
-    /// be printed.
+    /// The lines are `put PATH NUMBER VALUE` and `rm PATH`, with tabs between the fields. If a key changes
+    /// several times in quick succession, intermediate changes may be skipped.
     Watch {
         /// The key; with a / at its end, all keys of that directory
         #[arg(value_name = "PATH", value_parser = args::path())]
@@ -81,10 +82,10 @@ enum KeyCommand {
 
 #[derive(Debug, Args)]
 struct KeyPut {
-    /// Only if it has this number
+    /// Set the key only if it has this number
     #[arg(long = "if", value_name = "NUMBER")]
     number: Option<u64>,
-    /// Only if there is no such key
+    /// Set the key only if it does not exist
     #[arg(long, conflicts_with = "number")]
     if_absent: bool,
     /// Remove the key when it was not put or renewed for this time [default: never; with a command 30s]
@@ -167,7 +168,7 @@ impl KeyPut {
         if self.value != "-" {
             return Ok(self.value.as_bytes().to_vec());
         }
-        // One byte more is enough to be refused.
+        // Read at most one byte beyond the limit, which is enough to get an oversized value rejected.
         let mut input = tokio::io::stdin().take(VALUE_BYTES_MAX as u64 + 1);
         let mut value = Vec::new();
         input.read_to_end(&mut value).await.map_err(|error| Failure::io("standard input", &error))?;
@@ -223,7 +224,8 @@ fn line(directory: &ClusterPath, change: &KeyChange, json: bool) -> String {
     }
 }
 
-/// The number is a string, because many readers of JSON would round it.
+/// Returns a JSON object with the key's path and number. The number is a string, because many JSON parsers
+/// would round it.
 fn numbered(path: &ClusterPath, number: u64) -> Value {
     with_path(path.as_bytes(), json!({ "number": number.to_string() }))
 }

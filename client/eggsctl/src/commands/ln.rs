@@ -22,10 +22,10 @@ pub struct Ln {
     /// Replace a file or link of that name
     #[arg(short, long)]
     force: bool,
-    /// The path that the link leads to; that of a symbolic link need not exist
+    /// The path that the link points to; the target of a symbolic link need not exist
     #[arg(value_name = "TARGET")]
     target: OsString,
-    /// The link; in a directory it gets the name of TARGET
+    /// The link to create; if this is a directory, the link is created in it with the name of TARGET
     #[arg(value_name = "PATH", value_parser = crate::args::path())]
     path: ClusterPath,
 }

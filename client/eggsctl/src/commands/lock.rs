@@ -1,4 +1,4 @@
-//! `lock`: runs a command under a lock that holds on all hosts.
+//! `lock`: runs a command under a cluster-wide lock.
 
 use std::ffi::OsString;
 use std::time::Duration;
@@ -13,15 +13,16 @@ use crate::{args, locked_command};
 
 /// Run a command while holding a lock on a file, on one host at a time
 ///
-/// It is the lock that flock(1) takes in a mount. EGGS_FENCE has a number that is higher for each holder. The exit code is that of the
-/// command, or 1 if the lock was not free in time or was lost. If the lock cannot be renewed, the command's process group gets TERM after
-/// 3/5 of --ttl, and KILL after 4/5. Example: eggsctl lock --wait 0 /jobs/backup.lock -- ./backup.sh
+/// This is the same lock that flock(1) takes in a mount. EGGS_FENCE is set to a fencing token, a number that
+/// increases with each holder. The exit code is the command's exit code, or 1 if the lock was not free in
+/// time or was lost. If the lock cannot be renewed, the command's process group gets TERM after 3/5 of --ttl,
+/// and KILL after 4/5. Example: eggsctl lock --wait 0 /jobs/backup.lock -- ./backup.sh
 #[derive(Debug, Args)]
 pub struct Lock {
-    /// Share the lock with others that say --shared
+    /// Share the lock with other commands that use --shared
     #[arg(short, long)]
     shared: bool,
-    /// Let N commands run at a time; EGGS_SLOT says which one this is, from 0
+    /// Let N commands run at a time; EGGS_SLOT is set to this command's slot, counted from 0
     #[arg(long, value_name = "N", conflicts_with = "shared", value_parser = clap::value_parser!(u32).range(1..=i64::from(FILE_CLAIMS_MAX)))]
     slots: Option<u32>,
     /// Give up if the lock is not free after this time, as in 0, 30s or 5m [default: --timeout, or no limit]

@@ -1,4 +1,4 @@
-//! `log`: the versions of a name.
+//! `log`: prints the version history of a name.
 
 use clap::Args;
 use eggs_client::{Came, OtherName, Version, Went};
@@ -16,12 +16,13 @@ use crate::output::{JsonPath, Out, by_login, json_crc, json_time, size};
 
 /// Print the versions of a name, newest first
 ///
-/// Prints when each version appeared, its size, how it appeared and ended, and in a closed cluster who has ended it. Every former version is followed by
-/// the command that reads or restores it. `eggsctl cp --at TIME PATH PATH` makes an old version the newest. Under the policy `versioning`,
-/// it also prints the ids that versions have in S3, and their object locks.
+/// Prints when each version appeared, its size, how it appeared and ended, and in a closed cluster who ended
+/// it. Every former version is followed by the command that reads or restores it.
+/// `eggsctl cp --at TIME PATH PATH` makes an old version the newest. Under the policy `versioning`, it also
+/// prints the S3 version ids and object locks.
 ///
-/// If the directory of PATH was deleted since, --at finds it as it was at that time. All versions are printed, also later
-/// ones.
+/// If the directory of PATH has been deleted, --at finds it as it was at that time. All versions are printed,
+/// including versions after that time.
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub struct Log {
@@ -39,7 +40,7 @@ pub struct Log {
     path: ClusterPath,
 }
 
-/// A version with the paths that it came from and went to.
+/// A version to print, with the paths that it was moved from and to.
 struct Row {
     version: Version,
     earlier: Earlier,
@@ -56,7 +57,7 @@ struct JsonVersion {
     inode: String,
     #[serde(rename = "type")]
     kind: &'static str,
-    /// Unknown if the inode was purged.
+    /// Size of the version, or `None` if the inode was purged.
     size: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     crc: Option<String>,
@@ -67,7 +68,7 @@ struct JsonVersion {
     came: &'static str,
     from: Option<JsonPath>,
     went: Option<&'static str>,
-    /// The login that has deleted, replaced or moved it.
+    /// The login that deleted, replaced or moved this version.
     #[serde(skip_serializing_if = "Option::is_none")]
     ended_by: Option<String>,
     to: Option<JsonPath>,
@@ -149,12 +150,13 @@ impl Log {
     }
 }
 
-/// The command that reads a former version or restores it.
+/// Returns the command that reads or restores a former version.
 fn command(path: &ClusterPath, version: &Version, can_undelete: bool) -> Option<String> {
     let path = quoted(path.as_bytes());
     let at = times::rfc3339(version.last_there()?);
     Some(match version.target.kind() {
-        // The contents of the directory were deleted before it. `undelete -r` finds out when that began.
+        // The directory's contents were deleted before the directory itself. No `--at` is given, because
+        // `undelete -r` determines when the deletion began.
         Some(InodeType::Directory) if can_undelete => format!("eggsctl undelete -r {path}"),
         Some(InodeType::File) if can_undelete => format!("eggsctl undelete --at {at} {path}"),
         Some(InodeType::File) if version.target.is_file() => format!("eggsctl cat --at {at} {path}"),
@@ -162,7 +164,7 @@ fn command(path: &ClusterPath, version: &Version, can_undelete: bool) -> Option<
     })
 }
 
-/// Where it came from and went to.
+/// Returns the names that `version` was moved from and moved to, if any.
 fn other_names(version: &Version) -> [Option<&OtherName>; 2] {
     let from = match &version.came {
         Came::From(name) => Some(name),

@@ -1,4 +1,4 @@
-//! `login`: keeps the login of this user, with which a closed cluster lets its commands and programs in.
+//! `login`: saves the user's login, with which commands and programs authenticate to a closed cluster.
 
 use clap::Args;
 use eggs_client::{Client, UserRole};
@@ -9,13 +9,14 @@ use crate::prompt;
 
 /// Log in to a cluster
 ///
-/// Takes the line that `eggsctl user add` has printed for you. It also says where the cluster is: from then on your commands use that
-/// one, unless --shuckle or EGGS_SHUCKLE names another. The login is kept in ~/.config/eggsfs/login, or in the file that EGGS_LOGIN_FILE
-/// names, and replaces the one that is there. If the cluster answers at the address in --shuckle or EGGS_SHUCKLE, such as a forwarded
-/// port, the login keeps that address too.
+/// Takes the line that `eggsctl user add` printed for you. The line also contains the cluster's address: your
+/// commands then use that cluster, unless --shuckle or EGGS_SHUCKLE names another. The login is saved in
+/// ~/.config/eggsfs/login, or in the file that EGGS_LOGIN_FILE names, and replaces any login saved there. If
+/// the cluster is reachable at the address in --shuckle or EGGS_SHUCKLE, such as a forwarded port, that
+/// address is saved with the login too.
 #[derive(Debug, Args)]
 pub struct Login {
-    /// The line. Without it, it is read from standard input, so that it does not stay in the history of your shell
+    /// The login line. If omitted, it is read from standard input, which keeps it out of your shell's history
     #[arg(value_name = "LINE")]
     line: Option<String>,
 }
@@ -44,7 +45,8 @@ impl Login {
                     login.addresses.splice(..0, new);
                     role
                 }
-                // EGGS_SHUCKLE may still name the cluster that was used before.
+                // EGGS_SHUCKLE may still name a previously used cluster, so fall back to the login's own
+                // addresses.
                 Err(there) => {
                     let role = role_at(context, &login, &login.addresses).await;
                     role.inspect_err(|_| there.print(context.out.command))?
@@ -57,7 +59,7 @@ impl Login {
     }
 }
 
-/// Tries the login at these addresses.
+/// Connects to `addresses` with `login`, and returns the name of the role that the cluster grants.
 async fn role_at(
     context: &Context,
     login: &eggs_client::Login,
@@ -68,7 +70,8 @@ async fn role_at(
     login.addresses = addresses.to_vec();
     let connecting = Client::builder().login(login).timeout(timeout).connect();
     let client = context.patiently(addresses, timeout, connecting).await;
-    // An open cluster answers everybody.
+    // A successful connection does not prove that the login is valid, because an open cluster accepts every
+    // client.
     let client = client?;
     let name = |role: UserRole| if role == UserRole::Unknown { "none" } else { role.name() };
     client.role().map(name).ok_or_else(|| {

@@ -10,7 +10,7 @@ use crate::failure::{Failure, Outcome};
 
 /// Remove the login that `eggsctl login` has saved
 ///
-/// Programs that are running keep their access. `eggsctl user rm` ends a login permanently.
+/// Running programs keep their access. `eggsctl user rm` revokes a login permanently.
 #[derive(Debug, Args)]
 pub struct Logout {}
 

@@ -1,7 +1,7 @@
-//! `ls`: lists directories, with living or dead entries, now or in the past.
+//! `ls`: lists the current or deleted entries of directories, now or at a past time.
 //!
-//! They are printed page by page, so a directory of millions needs no memory here. Names come in the order of their
-//! bytes, also those that begin with a dot.
+//! Entries are printed page by page, so a directory with millions of entries is not held in memory. Names are
+//! sorted bytewise, and names that begin with a dot are included.
 
 use std::io::IsTerminal as _;
 
@@ -35,36 +35,38 @@ pub struct Ls {
     /// List a directory itself instead of its contents
     #[arg(short, long, conflicts_with_all = ["recursive", "past"])]
     directory: bool,
-    /// List directories in directories, too
+    /// List subdirectories recursively
     #[arg(short = 'R', long, conflicts_with = "past")]
     recursive: bool,
     /// No effect: names that begin with a dot are always listed
     #[arg(short, long, hide = true)]
     all: bool,
-    /// List what was deleted, replaced or moved away, instead of what is there. PATH can also be a deleted name
+    /// List entries that were deleted, replaced or moved away, instead of current entries. PATH can also be a
+    /// deleted name
     #[arg(long)]
     dead: bool,
-    /// The same, but only what was deleted and can be undeleted; not what was moved away, or undeleted since
+    /// Like --dead, but list only deleted entries that can be undeleted; not entries that were moved away or
+    /// already undeleted
     #[arg(long)]
     deleted: bool,
-    /// Only what was deleted or moved at this time or later
+    /// List only entries that were deleted or moved at this time or later
     #[arg(long, value_name = "TIME", requires = "past", value_parser = crate::moment::typed)]
     since: Option<Moment>,
-    /// Only what was deleted or moved before this time
+    /// List only entries that were deleted or moved before this time
     #[arg(long, value_name = "TIME", requires = "past", value_parser = crate::moment::typed)]
     until: Option<Moment>,
     #[command(flatten)]
     at: AtArg,
-    /// Sort by this; the whole directory is then held in memory
+    /// Sort in this order; the whole directory is then held in memory
     #[arg(long, value_name = "ORDER", conflicts_with = "past")]
     sort: Option<Sort>,
-    /// The largest first: --sort size
+    /// Sort by size, largest first; same as --sort size
     #[arg(short = 'S', conflicts_with_all = ["sort", "past"])]
     by_size: bool,
-    /// The last modified first: --sort time
+    /// Sort by modification time, newest first; same as --sort time
     #[arg(short = 't', conflicts_with_all = ["sort", "past", "by_size"])]
     by_time: bool,
-    /// In the opposite order
+    /// Reverse the sort order
     #[arg(short, long, conflicts_with = "past")]
     reverse: bool,
     #[command(flatten)]
@@ -79,9 +81,9 @@ pub struct Ls {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Sort {
     Name,
-    /// The largest first
+    /// Largest first
     Size,
-    /// The last modified first
+    /// Most recently modified first
     Time,
 }
 
@@ -180,7 +182,7 @@ impl Ls {
 enum Form {
     Names,
     Long,
-    /// Exact times and the inode, without a heading. Scripts parse this.
+    /// Deleted entries with exact times and the inode, without a heading. Scripts parse this format.
     Dead,
     DeadForPeople,
     Json,
@@ -237,7 +239,7 @@ impl Lines {
     }
 }
 
-/// The columns before the names, aligned within the page.
+/// Formats the columns that precede each name in a long listing, aligned within the page.
 fn long_lines<'a>(
     entries: impl IntoIterator<Item = &'a Entry>,
     zone: &TimeZone,
@@ -246,7 +248,7 @@ fn long_lines<'a>(
     let unknown = || "?".to_owned();
     let row = |Entry { target, metadata, .. }: &Entry| {
         let settable = metadata.as_ref().and_then(|found| known(found, found));
-        // Former modification times of directories are unknown.
+        // Past modification times of directories are not recorded.
         let mtime = settable.map(|found| found.mtime).filter(|mtime| !mtime.is_unset());
         [
             permissions(*target, settable.map_or(0, |found| found.mode)),
@@ -276,7 +278,7 @@ fn dead_line(entry: &Entry) -> String {
     format!("{died} {created} {:<7} {} ", fate(entry), entry.target)
 }
 
-/// The columns have fixed widths, so that all pages are aligned.
+/// Heading of `ls --dead -l` on a terminal. The columns have fixed widths, so that all pages are aligned.
 const DEAD_HEADING: &str = "REMOVED              CREATED              REASON         SIZE  NAME";
 
 fn dead_line_for_people(entry: &Entry, zone: &TimeZone) -> String {

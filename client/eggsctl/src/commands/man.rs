@@ -1,4 +1,4 @@
-//! `man`: manual pages from the same source as `--help`.
+//! `man`: generates manual pages from the same source as `--help`.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,4 @@
-//! `mkdir`: makes directories.
+//! `mkdir`: creates directories.
 
 use bytes::Bytes;
 use clap::Args;
@@ -14,19 +14,20 @@ use crate::modes::octal_mode;
 /// Create directories
 #[derive(Debug, Args)]
 pub struct Mkdir {
-    /// Also create missing directories above, all at once; an existing directory is no error
+    /// Create missing parent directories too, all at once; an existing directory is not an error
     #[arg(short, long)]
     parents: bool,
-    /// Permissions of the new directories, octal; else a default ACL decides [default: 0755]
+    /// Permissions of the new directories, in octal; if omitted, a default ACL applies [default: 0755]
     #[arg(short, long, value_name = "MODE", value_parser = octal_mode)]
     mode: Option<u32>,
-    /// Spread what is created in the new directory: each directory in it goes to another shard, with all below it. Without
-    /// this, a directory is on the shard of the one above as long as that has room, which is faster. Useful for
-    /// directories such as /home. With -p this also marks an existing directory
+    /// Spread the new directory's subdirectories over the shards: each is placed on another shard, with
+    /// everything below it. By default, a directory is placed on its parent's shard as long as that shard has
+    /// capacity, which is faster. Useful for directories such as /home. With -p this also marks an existing
+    /// directory
     #[arg(long)]
     spread: bool,
-    /// With -p, end the effect of --spread on an existing directory: what is created in it from now on is on its shard. What is
-    /// there already stays where it is
+    /// With -p, undo --spread on an existing directory: new entries are placed on the directory's own shard.
+    /// Existing entries stay where they are
     #[arg(long, requires = "parents", conflicts_with = "spread")]
     no_spread: bool,
     /// Directories to create
@@ -75,7 +76,7 @@ async fn remove_mark(client: &Client, path: &ClusterPath, directory: InodeId) ->
     let changes = AttributeChanges { remove_xattrs, ..AttributeChanges::default() };
     match client.set_attributes_inode(directory, changes).await {
         Err(error) if error.refusal() != Some(Refusal::NoAttribute) => Err(failure(path, error)),
-        // Without the mark there is nothing to end.
+        // A directory that was not marked for spreading needs no change.
         _ => Ok(()),
     }
 }

@@ -1,4 +1,4 @@
-//! One file per command: what it takes (clap) and what it does.
+//! One file per command, with its arguments (clap) and its implementation.
 
 pub mod backup;
 pub mod bench;

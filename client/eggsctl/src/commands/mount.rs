@@ -1,9 +1,9 @@
-//! `mount`: a directory of the cluster as one of this host.
+//! `mount`: mounts a directory of the cluster on this host.
 //!
-//! By default there are three processes. The command returns when the mount is ready. A small process in the background looks after
-//! the one that has the mount, and starts another one if that dies or hangs. With `--foreground` the command has the mount itself.
-//! `deploy/systemd/eggs-mount@.service` runs it so, and then systemd looks after it. Containers have no systemd, and
-//! add `--keep-mounted`.
+//! By default there are three processes. The command itself returns when the mount is ready. A small
+//! background process supervises the process that serves the mount, and replaces it if it dies or hangs. With
+//! `--foreground` the command serves the mount itself. `deploy/systemd/eggs-mount@.service` uses that mode,
+//! with systemd as the supervisor. Containers have no systemd, and add `--keep-mounted`.
 
 mod kept;
 mod serve;
@@ -35,9 +35,10 @@ const INTERRUPTED: &str = "interrupted before it was mounted";
 
 /// Mount a directory of the cluster
 ///
-/// Programs use its files like any others. Returns when the mount is ready; `eggsctl umount` unmounts it. If its process dies or hangs,
-/// another one takes over. Below MOUNTPOINT, .eggs/at/TIME has the tree as it was then, .eggs/snapshots the snapshots, and .eggs/dead
-/// what was deleted.
+/// Programs use the mounted files like any other files. Returns when the mount is ready; `eggsctl umount`
+/// unmounts it. If the mount process dies or hangs, a new one takes over. Below MOUNTPOINT, .eggs/at/TIME
+/// shows the tree as it was at that time, .eggs/snapshots shows the snapshots, and .eggs/dead shows deleted
+/// files.
 ///
 /// Users other than root need fusermount3 (package fuse3). In /etc/fstab a mount is a line like
 /// `127.0.0.1:5000:/PATH MOUNTPOINT eggsfs _netdev,allow_other 0 0`.
@@ -54,8 +55,8 @@ pub struct Mount {
     /// Mount read-only
     #[arg(long)]
     read_only: bool,
-    /// Let other users use it, as far as the permissions of the files allow. Users other than root may do so only if
-    /// /etc/fuse.conf has user_allow_other
+    /// Let other users access the mount, subject to file permissions. Users other than root can use this
+    /// option only if /etc/fuse.conf has user_allow_other
     #[arg(long)]
     allow_other: bool,
     /// Show everything as owned by this user
@@ -64,90 +65,103 @@ pub struct Mount {
     /// Show everything as owned by this group
     #[arg(long, value_name = "GID")]
     gid: Option<u32>,
-    /// Show the owners that are stored, and give new files those of the calling process. Without this and --allow-other, a user who has
-    /// the role none, a grant to write, or a uid in the cluster is shown as the owner of everything
+    /// Show the stored owners, and give new files the owner of the calling process. Without this and
+    /// --allow-other, a user who has the role none, a grant to write, or a uid in the cluster is shown as the
+    /// owner of everything
     #[arg(long)]
     stored_owners: bool,
     /// How long names and attributes are cached. With --offline, the default is 0
     #[arg(long, value_name = "TIME", default_value = "1s", default_value_if("offline", "true", "0s"), value_parser = duration_or_none)]
     meta_ttl: Duration,
-    /// How long a program waits for a cluster that does not answer before it gets an error
+    /// How long a program waits for an unresponsive cluster before it gets an error
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = typed_duration)]
     grace: Duration,
     #[command(flatten)]
     cache_dir: CacheDir,
     #[command(flatten)]
     cache: CacheArgs,
-    /// Neither read nor fill the cache, and ask no peers
+    /// Do not read or fill the cache, and do not query peers
     #[arg(long, conflicts_with_all = ["cache_size", "cache_ttl", "cache", "offline"])]
     no_cache: bool,
-    /// How often the cache is pruned of what has outlived its TTL, or `never`
+    /// How often expired entries are pruned from the cache, or `never`
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = period)]
     prune_every: Duration,
     #[command(flatten)]
     peers: PeerArgs,
-    /// Log a line whenever this much more was read or written, with the part of each tier; 0 logs none
+    /// Log a line each time this much more has been read or written, with the share of each tier; 0 disables
+    /// this
     #[arg(long, value_name = "SIZE", default_value = "0", value_parser = sizes::typed)]
     log_progress: u64,
-    /// While the cluster does not answer, show names as they were last seen, and read files from the cache
+    /// While the cluster is unreachable, show names as they were last seen, and read files from the cache
     #[arg(long)]
     offline: bool,
-    /// How much written data may wait in the cache directory. A program that writes more out of order before it closes its file gets "no space left on device"
+    /// How much written data may wait in the cache directory. A program that writes more out of order before
+    /// it closes its file gets "no space left on device"
     #[arg(long, value_name = "SIZE", default_value = "16G", value_parser = sizes::typed)]
     staging_size: u64,
-    /// Discard a new file if its writer is killed, instead of keeping the part that was written. Not for databases
+    /// Discard a new file if its writer is killed, instead of keeping the part that was written. Not for
+    /// databases
     #[arg(long)]
     whole_files: bool,
-    /// When changes of names and small files are durable. With fsync, close does not wait for the cluster, and a crash loses the last moments
+    /// When namespace changes and small files become durable. With fsync, close does not wait for the
+    /// cluster, and a crash loses the most recent changes
     #[arg(long, value_name = "WHEN", value_enum, default_value = "close")]
     durable: When,
-    /// Hold no directories, not even for reading. The mount is slower, but other hosts never wait 6 s for a directory when it dies
+    /// Take no holds (delegations) on directories, not even for reading. The mount is slower, but other hosts
+    /// never wait 6 s for a directory when the mount dies
     #[arg(long, conflicts_with = "durable")]
     no_holds: bool,
-    /// Where locks of flock and fcntl hold. In a read-only mount, that is always this host
+    /// The scope of flock and fcntl locks. In a read-only mount, locks are always local to this host
     #[arg(long, value_name = "WHERE", value_enum, default_value = "cluster")]
     locks: Locks,
-    /// How long the locks of this mount stay when it has died or is cut off
+    /// How long this mount's locks remain after it has died or been cut off
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = lock_ttl)]
     lock_ttl: Duration,
     /// Do not allow programs to be run from the mount
     #[arg(long)]
     no_exec: bool,
-    /// As root: let the bits setuid and setgid of programs take effect. Everybody who may write to the directory can then become root here
+    /// As root: honor the setuid and setgid bits of programs. Anyone who may write to the directory can then
+    /// become root on this host
     #[arg(long)]
     suid: bool,
-    /// As root: let devices be opened. Everybody who may write to the directory can then reach the devices of this host
+    /// As root: allow device files to be opened. Anyone who may write to the directory can then access this
+    /// host's devices
     #[arg(long)]
     dev: bool,
-    /// Keep file handles valid, so that an NFS server can export the mount. They are stored in the cache directory
+    /// Keep file handles valid, so that an NFS server can export the mount. They are stored in the cache
+    /// directory
     #[arg(long, conflicts_with = "at")]
     nfs: bool,
-    /// The most reads of contents that are in flight, and the most writes. Each asks the disks of one span [default: as memory allows]
+    /// Maximum number of concurrent content reads, and of concurrent writes. Each request goes to the disks
+    /// of one span [default: as memory allows]
     #[arg(long, value_name = "N")]
     max_requests: Option<NonZeroU16>,
-    /// The priority of the work in the background that prunes the cache, from 0 (normal) to 19 (lowest)
+    /// The priority of background cache pruning, from 0 (normal) to 19 (lowest)
     #[arg(long, value_name = "N", default_value_t = 19, value_parser = clap::value_parser!(u8).range(..=19))]
     nice: u8,
-    /// Stay in the foreground until it is unmounted: for systemd and containers. Exit code 4 means that written data was lost at the
-    /// unmount. Unfinished files do not count, since they can be undeleted
+    /// Stay in the foreground until unmounted: for systemd and containers. Exit code 4 means that written
+    /// data was lost at the unmount. Unfinished files do not count as lost, since they can be undeleted
     #[arg(long)]
     foreground: bool,
-    /// For containers, as root: never uncover the mountpoint. A process that dies or hangs is replaced, and SIGTERM stores without
-    /// unmounting. Until the next start, programs get "transport endpoint is not connected" instead of an empty directory
+    /// For containers, as root: never uncover the mountpoint. A process that dies or hangs is replaced, and
+    /// SIGTERM flushes written data without unmounting. Until the next start, programs get "transport
+    /// endpoint is not connected" instead of an empty directory
     #[arg(long, requires = "foreground")]
     keep_mounted: bool,
-    /// Where a mount in the background logs [default: /var/log/eggsfs/mount.log; of users other than root: $XDG_STATE_HOME/eggsfs/mount.log]
+    /// The log file of a background mount
+    /// [default: /var/log/eggsfs/mount.log; of users other than root: $XDG_STATE_HOME/eggsfs/mount.log]
     #[arg(long, value_name = "FILE")]
     log: Option<PathBuf>,
-    /// Serve /metrics (Prometheus) and /healthz on this address, such as 127.0.0.1:9500. They need no login
+    /// Serve /metrics (Prometheus) and /healthz on this address, such as 127.0.0.1:9500. These endpoints need
+    /// no login
     #[arg(long, value_name = "ADDRESS")]
     metrics: Option<SocketAddr>,
-    /// A TOML file with more options, such as `cache-size = "500G"`. Variables such as EGGS_MOUNT_CACHE_SIZE override it, and the command
-    /// line overrides both
+    /// A TOML file with more options, such as `cache-size = "500G"`. Variables such as EGGS_MOUNT_CACHE_SIZE
+    /// override it, and the command line overrides both
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
 
-    /// Which of the processes in the background this is
+    /// The role of this background process
     #[arg(long, hide = true, value_enum, conflicts_with = "foreground")]
     process: Option<Process>,
 }
@@ -174,15 +188,15 @@ fn lock_ttl(text: &str) -> Result<Duration, String> {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Process {
-    /// Looks after the other one.
+    /// Supervises the child process.
     Parent,
-    /// Has the mount.
+    /// Serves the mount.
     Child,
-    /// Has the mount, logs to standard error, and never unmounts. `eggs-csi mounter` starts it, too.
+    /// Serves the mount, logs to standard error, and never unmounts. Also started by `eggs-csi mounter`.
     Kept,
 }
 
-/// How another process of ours has ended, after it has said why.
+/// Converts the exit code of a child process into an outcome. The child has already printed its error.
 fn ended(code: Option<i32>) -> Outcome {
     match code {
         Some(0) => Ok(()),
@@ -191,7 +205,8 @@ fn ended(code: Option<i32>) -> Outcome {
 }
 
 impl Mount {
-    /// False in the processes that a mount starts, which get all their settings as arguments.
+    /// Returns whether the user ran this command. False in the processes that a mount spawns, which get all
+    /// their settings as arguments.
     pub fn is_typed(&self) -> bool {
         self.process.is_none()
     }
@@ -231,15 +246,16 @@ impl Mount {
         }
     }
 
-    /// Starts the processes in the background, and waits until they have mounted.
+    /// Starts the background processes, and waits until the mount is ready.
     async fn begin(&self, context: &Context, stop: &CancellationToken) -> Outcome {
-        // They look at the log first. If that is below `/` or `/var`, it is the mountpoint that is wrong.
+        // Check the mountpoint here, because the background processes check the log path first. If the log is
+        // below a mountpoint of `/` or `/var`, the error should blame the mountpoint.
         eggs_mount::prepare(&self.mountpoint).map_err(|error| self.unfit(error))?;
         let at = self.instant(context).await?;
         let command = std::env::current_exe()
             .and_then(|program| self.command(&program, context, Process::Parent, at.as_deref()));
         let mut command = command.map_err(|error| self.refused(&error))?;
-        // A working directory would keep a file system from being unmounted.
+        // An inherited working directory would keep its file system from being unmounted.
         command.current_dir("/").stdin(Stdio::null()).stdout(Stdio::piped());
         let parent = tokio::process::Command::from(command).spawn();
         let mut parent = parent.map_err(|error| self.refused(&error))?;
@@ -254,14 +270,15 @@ impl Mount {
             }
         }
         if said.is_empty() {
-            // It shares our standard error.
+            // The supervisor shares our standard error, so it has already printed its error.
             return ended(parent.wait().await.map_err(|error| self.refused(&error))?.code());
         }
         context.out.bytes(&said)?;
         context.out.flush()
     }
 
-    /// The value of `--at` for other processes: `10min` stays the same instant, whenever one begins.
+    /// Resolves `--at` to an absolute time for child processes, so that `10min` means the same instant
+    /// whenever a child starts.
     async fn instant(&self, context: &Context) -> Outcome<Option<String>> {
         if self.at.typed().is_none() {
             return Ok(None);
@@ -270,7 +287,7 @@ impl Mount {
         Ok(Some(time.0.to_string()))
     }
 
-    /// This command once more, as another process.
+    /// Builds the command line that runs this mount in another process, with the role `process`.
     fn command(
         &self,
         program: &Path,
@@ -328,7 +345,7 @@ impl Mount {
                 command.arg(name).arg(value);
             }
         }
-        // These processes have another working directory.
+        // The background processes have a different working directory, so make the path absolute.
         if let Some(login) = std::env::var_os("EGGS_LOGIN_FILE").filter(|login| !login.is_empty()) {
             command.env("EGGS_LOGIN_FILE", std::path::absolute(login)?);
         }
@@ -337,9 +354,9 @@ impl Mount {
         Ok(command)
     }
 
-    /// The process in the background that has no mount itself.
+    /// Runs the background supervisor, which does not serve the mount itself.
     async fn look_after(&self, context: &Context, stop: &CancellationToken) -> Outcome {
-        // A session of its own: the signals and the end of the terminal are not ours.
+        // Start a new session, so that the terminal's signals and hangup do not reach this process.
         let _ = rustix::process::setsid();
         let log = self.begin_log(context)?;
         let ready = |said: &[u8]| {
@@ -354,12 +371,12 @@ impl Mount {
         ended(status.map_err(|error| self.refused(&error))?.code())
     }
 
-    /// Sends the logs of this process to the file of all mounts.
+    /// Redirects this process's logs to the log file that all mounts share, and returns its path.
     fn begin_log(&self, context: &Context) -> Outcome<PathBuf> {
         let path = self.log.clone().or_else(eggs_mount::default_log);
         let path =
             path.ok_or_else(|| Failure::Usage("HOME is not set; name a log file with --log".to_owned()))?;
-        // If it is gone by now, the child says so.
+        // If the mountpoint no longer exists, the child reports the error.
         let mountpoint = eggs_mount::full(&self.mountpoint).unwrap_or_else(|_| self.mountpoint.clone());
         eggs_mount::outside_mounts(&path, &mountpoint).about(path.display())?;
         let log = crate::logs::start_up(context.global.verbose, true);
@@ -381,14 +398,15 @@ mod tests {
         let unit = std::fs::read_to_string(unit).unwrap();
         let command = |key: &str| {
             let line = unit.lines().find_map(|line| line.strip_prefix(key)).unwrap();
-            // As systemd does it.
+            // Expand the variables as systemd does.
             let line = line.replace("$OPTIONS", "--allow-other").replace("${DIRECTORY}", "/");
             let line = line.replace("%f", "/mnt/data");
             Cli::try_parse_from(line.split(' ')).unwrap().command
         };
         let cli::Command::Mount(mount) = command("ExecStart=") else { panic!("not mount") };
         assert!(mount.foreground && mount.allow_other && mount.mountpoint == Path::new("/mnt/data"));
-        // systemd runs it after a crash, too, and programs would then write to the directory below the mount.
+        // systemd also runs `ExecStop` after a crash, and programs would then write to the directory
+        // underneath the mount.
         assert!(!unit.contains("\nExecStop"));
         assert!(unit.contains("\nEnvironment=DIRECTORY=/ OPTIONS=--allow-other\n"));
         let lost = format!("\nRestartPreventExitStatus={} 130\n", eggs_mount::LOST);

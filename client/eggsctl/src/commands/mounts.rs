@@ -1,6 +1,7 @@
-//! `mounts`: directories of the cluster that are mounted, on all hosts.
+//! `mounts`: lists the mounts on all hosts.
 //!
-//! Of this host, the kernel and the mount processes are asked, which works without a cluster. The registry knows the others.
+//! Local mounts are queried from the kernel and the mount processes, which works without a cluster. Mounts on
+//! other hosts come from the registry.
 
 use std::os::unix::ffi::OsStrExt as _;
 use std::time::Duration;
@@ -20,7 +21,8 @@ use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::{JsonPath, json_time, table};
 
-/// How long the registry is asked at most: people also look at their mounts when the cluster is down.
+/// Maximum time to wait for the registry. It is short because users also list their mounts when the cluster
+/// is down.
 const ASK_MAX: Duration = Duration::from_secs(3);
 const ALIVE: &str = "alive";
 const AWAY: &str = "away";
@@ -28,7 +30,7 @@ const UNKNOWN: &str = "unknown";
 
 /// List what is mounted on all hosts
 ///
-/// The mounts of this host are listed even if the cluster does not answer.
+/// The mounts of this host are listed even if the cluster is unreachable.
 #[derive(Debug, Args)]
 pub struct Mounts {
     /// List only the mounts of this host, without asking the cluster
@@ -43,25 +45,27 @@ struct JsonMount {
     host: String,
     #[serde(flatten)]
     mountpoint: JsonPath,
-    /// `HOST:PORT:/PATH`.
+    /// The mounted directory, as `HOST:PORT:/PATH`.
     source: String,
     read_only: bool,
-    /// `alive`, `dead`, `away` (the mount has not reported to the registry recently) or `unknown` (it belongs to another user of this
-    /// host).
+    /// `alive`, `dead`, `away` (the mount has not reported to the registry recently) or `unknown` (it belongs
+    /// to another user of this host).
     state: &'static str,
     process: Option<u32>,
     version: Option<String>,
-    /// Requests that wait for the cluster.
+    /// Number of requests that are waiting for the cluster.
     waiting: Option<u64>,
     errors: Option<u64>,
     last_error: Option<String>,
-    /// Describes the problem if the cluster rejects the mount's login. This is known only for mounts of this user on this host.
+    /// Describes the problem if the cluster rejects the mount's login. This is known only for mounts of this
+    /// user on this host.
     login_rejected: Option<String>,
     /// When the mount last reported to the registry.
     last_seen_ns: u64,
     last_seen: Option<String>,
     closers_unknown: bool,
-    /// The last paths under which what was written and not published can be undeleted.
+    /// Paths of the most recent files that were written but not published. The files can be undeleted under
+    /// these paths.
     unfinished: Vec<String>,
     unfinished_count: u64,
 }
@@ -115,7 +119,7 @@ impl JsonMount {
         }
     }
 
-    /// What is said below the table.
+    /// Returns the warnings about this mount that are printed below the table.
     fn remarks(&self) -> impl Iterator<Item = String> {
         let undelete = |path: &String| format!("\n  eggsctl undelete {}", quoted(path.as_bytes()));
         let unfinished = (self.unfinished_count > 0).then(|| {
@@ -148,7 +152,8 @@ fn mounted_here() -> Outcome<Vec<JsonMount>> {
     Ok(mounts.collect())
 }
 
-/// The registry that was named, else that of a mount of this host, else the usual one.
+/// Returns the registry addresses to query: the explicitly given addresses, else the addresses of a local
+/// mount, else the default.
 fn registry(context: &Context, here: &[JsonMount]) -> Vec<String> {
     let of_mount = |mount: &JsonMount| -> Option<Vec<String>> {
         let (addresses, _) = split_source(mount.source.as_bytes());
@@ -169,7 +174,8 @@ async fn ask(
     builder.connect().await?.mounts_with_warnings().await
 }
 
-/// Adds what the registry has heard. More is known here of the mounts of this host, but for those of other users.
+/// Merges the registry's list into `mounts`. Local information takes precedence because it is more detailed,
+/// except for mounts of other users.
 fn add(mounts: &mut Vec<JsonMount>, heard: Vec<(KnownMount, MountWarnings)>) {
     for heard in heard.into_iter().map(JsonMount::heard) {
         let Some(at) = mounts.iter().position(|known| known.is(&heard)) else {
@@ -217,7 +223,7 @@ impl Mounts {
     }
 }
 
-/// `now`: by the registry's clock.
+/// Formats the table of mounts and their warnings. `now` is the time on the registry's clock.
 fn text(mounts: &[JsonMount], now: Time) -> String {
     let header = ["HOST", "MOUNTPOINT", "SOURCE", "STATE", "VERSION", "PROCESS", "WAITING", "ERRORS"];
 

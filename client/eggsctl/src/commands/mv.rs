@@ -13,8 +13,8 @@ use eggs_trees::{About, ClusterPath, Trees, glob};
 /// Move or rename files, links and directories
 ///
 /// Moves into DST if that is a directory, else to exactly DST. A file with that name is replaced, and can be
-/// restored. A directory is never replaced. --exchange swaps two names atomically, so that both exist all the time.
-/// Between directories with different grants, SRC is copied and then deleted.
+/// restored. A directory is never replaced. --exchange swaps two names atomically, so that both exist at all
+/// times. Between directories with different grants, SRC is copied and then deleted.
 #[derive(Debug, Args)]
 pub struct Mv {
     /// Refuse to replace a file
@@ -23,13 +23,13 @@ pub struct Mv {
     /// Move to exactly DST, even when it is a directory
     #[arg(short = 'T', long)]
     no_target_directory: bool,
-    /// Swap SRC and exactly DST, whatever they are, instead of moving
+    /// Swap SRC and exactly DST, whatever their types, instead of moving
     #[arg(long, conflicts_with = "no_clobber")]
     exchange: bool,
-    /// Treat `*`, `?` and `[a-z]` in SRC as patterns, unless a name is exactly as it was typed
+    /// Treat `*`, `?` and `[a-z]` in SRC as patterns, unless a name matches literally
     #[arg(long, conflicts_with = "exchange")]
     glob: bool,
-    /// What to move, and where to
+    /// The paths to move, followed by the destination
     #[arg(required = true, num_args = 2.., value_names = ["SRC", "DST"], value_parser = crate::args::path())]
     paths: Vec<ClusterPath>,
 }
@@ -47,7 +47,8 @@ impl Mv {
         let replace = if self.no_clobber { Replace::Refuse } else { Replace::File };
         let mut noted = None;
         for source in &sources {
-            // The files of one directory would all get the same notes.
+            // Print exposure notes only once per source directory, since all its files would get the same
+            // notes.
             let is_new = noted != Some(source.parent()) || is_directory_itself(client, source).await;
             let before = if is_new { Some(exposure::of(client, source).await) } else { None };
             let moved = move_one((context, client), source, destination, into, replace).await;
@@ -85,7 +86,7 @@ async fn exchange(
     Ok(())
 }
 
-/// Returns the new path.
+/// Moves `source` to `destination`, or into it if `into` is set. Returns the new path.
 async fn move_one(
     (context, client): (&Context, &Client),
     source: &ClusterPath,
@@ -113,7 +114,7 @@ async fn move_one(
         return Ok(to);
     }
     Err(match error.refusal() {
-        // A file is replaced by a file, not by a directory.
+        // Only a file can replace a file. A directory cannot.
         Some(Refusal::Exists)
             if replace == Replace::File
                 && is_directory_itself(client, source).await
@@ -121,13 +122,14 @@ async fn move_one(
         {
             Failure::refused(&to, "not a directory")
         }
-        // These refusals are about the destination.
+        // These errors concern the destination.
         Some(Refusal::Exists | Refusal::IsDirectory | Refusal::NotEmpty) => failure(&to, error),
         _ => failure(source, error),
     })
 }
 
-/// Moving a link onto its own target would leave it leading to itself.
+/// Returns whether `source` is a symbolic link to `to`. Moving a link onto its own target would make it point
+/// to itself.
 async fn is_link_to(client: &Client, source: &ClusterPath, to: &ClusterPath) -> bool {
     let Ok(there) = client.stat(to.as_bytes()).await else { return false };
     if !client.stat(source.as_bytes()).await.is_ok_and(|found| found.is_symlink()) {

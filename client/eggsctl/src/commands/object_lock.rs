@@ -1,4 +1,4 @@
-//! `object-lock`: keeps a version of a file until a date, against every login.
+//! `object-lock`: protects a version of a file from removal by any login until a date.
 
 use std::time::Duration;
 
@@ -21,17 +21,18 @@ const NO_LIVING_FILE: &str =
 
 /// Keep a version of a file until a date, or show its lock
 ///
-/// A locked file can be replaced or deleted, and then stays as an old version. No login can move it, link it, purge it or shorten its
-/// lock, not even an admin's. This is the object lock of S3, in compliance mode. The directory needs the policy object-lock.
+/// A locked file can be replaced or deleted, and then stays as an old version. No login can move it, link it,
+/// purge it or shorten its lock, not even an admin's. This is S3 object lock in compliance mode. The
+/// directory needs the policy object-lock.
 #[derive(Debug, Args)]
 pub struct ObjectLock {
-    /// Lock it for this time from now, or until this date: 30d, 12h, 2027-06-30
+    /// Lock the version for this time from now, or until this date: 30d, 12h, 2027-06-30
     #[arg(long = "for", value_name = "TIME", value_parser = moment::typed_lock)]
     lasts: Option<Duration>,
-    /// Lock it even for more than a year
+    /// Confirm a lock of more than a year
     #[arg(long, requires = "lasts")]
     yes: bool,
-    /// A legal hold has no date, and any writer can end it
+    /// Set or clear a legal hold. A legal hold has no end date, and any writer can clear it
     #[arg(long, value_name = "STATE")]
     hold: Option<Hold>,
     /// A replaced or deleted version, by the id that `log` prints
@@ -54,7 +55,7 @@ enum Hold {
 struct JsonLock {
     #[serde(flatten)]
     path: JsonPath,
-    /// Null if it is not locked.
+    /// End of the lock, or null if the version is not locked until a date.
     locked_until: Option<String>,
     legal_hold: bool,
 }
@@ -73,7 +74,8 @@ impl ObjectLock {
         };
         let mut change = LockChange::default();
         if let Some(lasts) = self.lasts {
-            // S3 shows dates in milliseconds, and its clients must be able to repeat what they were shown.
+            // Round up to whole seconds: S3 shows dates in milliseconds, and its clients must be able to send
+            // back the date that they were shown.
             let until = client.sure_date().await?.saturating_add(lasts).0.next_multiple_of(SECOND_NS);
             change = change.until(Time(until));
         }

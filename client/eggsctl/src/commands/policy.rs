@@ -1,4 +1,4 @@
-//! `policy`: how the files of a directory are stored and kept.
+//! `policy`: shows and changes how the files of a directory are stored and retained.
 
 use clap::{Args, Subcommand};
 use eggs_client::{DirectoryPolicies, Policies};
@@ -15,12 +15,14 @@ use crate::failure::Outcome;
 use crate::output::{Out, count, json_time, size, with_path};
 use crate::prompt::{accept_risks, is_interactive};
 
-/// Show and change policies: how files are cut, stored and kept
+/// Show and change policies: how files are split, stored and retained
 ///
-/// A directory takes the policies that are not set on it from its parent. Four say how files are stored: span (how
-/// pieces of files are stored, by their length), block (on which kind of disk), stripe (the size of cells), share
-/// (whether files share contents). Three say when they move to a bucket: cloud, local, spill. Five say how long deleted files and old versions are kept: keep, versions, daily, weekly, locked.
-/// Four say how long files and their S3 versions last: versioning, noncurrent, expire, object-lock.
+/// A directory inherits from its parent the policies that are not set on it. Four control how files are
+/// stored: span (how pieces of files are stored, by their length), block (on which kind of disk), stripe (the
+/// size of cells), share (whether files share contents). Three control when files move to a bucket: cloud,
+/// local, spill. Five control how long deleted files and old versions are kept: keep, versions, daily,
+/// weekly, locked. Four control how long files and their S3 versions last: versioning, noncurrent, expire,
+/// object-lock.
 #[derive(Debug, Args)]
 pub struct Policy {
     #[command(subcommand)]
@@ -38,18 +40,18 @@ enum PolicyCommand {
         path: ClusterPath,
     },
     Set(PolicySet),
-    /// Remove policies from a directory, so that those of its parent apply
+    /// Remove policies from a directory, so that it inherits them from its parent
     Unset(PolicyUnset),
 }
 
 /// Set policies on a directory
 ///
-/// They apply in the directory, and in directories below that have no policies of their own. Policies on how files are
-/// stored are for new files: existing files stay as they are until `eggsctl restripe PATH` rewrites them in the
-/// background.
+/// The policies apply in the directory, and in subdirectories that have no policies of their own. Storage
+/// policies affect new files only: existing files stay as they are until `eggsctl restripe PATH` rewrites
+/// them in the background.
 ///
-/// Retention policies apply to everything that was or will be deleted. One that keeps less takes
-/// effect a day later, so that a mistake can be corrected; with --now it takes effect at once.
+/// Retention policies apply to everything that was or will be deleted. A policy that keeps less takes effect
+/// a day later, so that a mistake can be corrected; with --now it takes effect immediately.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Policies, as `policy get` prints them (sizes are powers of 1024):
@@ -85,10 +87,10 @@ Examples:
   eggsctl policy set /logs expire=90d
   eggsctl policy set /scratch span=mirror1 keep=1d")]
 struct PolicySet {
-    /// If less is kept than before, begin at once instead of a day later
+    /// If the change shortens retention, apply it immediately instead of a day later
     #[arg(long)]
     now: bool,
-    /// Do not ask first if new files would have less redundancy, or could not be written
+    /// Do not ask for confirmation if new files would have less redundancy, or could not be written
     #[arg(short, long)]
     yes: bool,
     #[command(flatten)]
@@ -104,10 +106,10 @@ struct PolicySet {
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  eggsctl policy unset /backup span stripe")]
 struct PolicyUnset {
-    /// If less is kept than before, begin at once instead of a day later
+    /// If the change shortens retention, apply it immediately instead of a day later
     #[arg(long)]
     now: bool,
-    /// Do not ask first if new files would have less redundancy, or could not be written
+    /// Do not ask for confirmation if new files would have less redundancy, or could not be written
     #[arg(short, long)]
     yes: bool,
     #[command(flatten)]
@@ -115,7 +117,8 @@ struct PolicyUnset {
     /// The directory
     #[arg(value_name = "PATH", value_parser = crate::args::path())]
     path: ClusterPath,
-    /// span, block, stripe, share, cloud, local, spill, keep, versions, daily, weekly, locked, versioning, noncurrent, expire, object-lock, snapshot (keep and versions), or all (but share)
+    /// span, block, stripe, share, cloud, local, spill, keep, versions, daily, weekly, locked, versioning,
+    /// noncurrent, expire, object-lock, snapshot (keep and versions), or all (but share)
     #[arg(required = true, value_name = "KIND")]
     kinds: Vec<Kinds>,
 }
@@ -137,7 +140,7 @@ impl Policy {
                 (path, json, yes, change)
             }
         };
-        // Scripts are not asked, and their output stays as it was in earlier releases.
+        // Do not prompt in scripts, so that their output stays the same as in earlier releases.
         if is_interactive() && !yes && !json.json {
             accept_risks(&trees.policy_risks(&path, &change).await?, false).await?;
         }
@@ -161,7 +164,7 @@ impl Policy {
 /// Prints the policies of a directory, or of all directories that match a pattern.
 async fn get(context: &Context, trees: &Trees, typed: &ClusterPath, json: bool) -> Outcome {
     let paths = glob::expand(&trees.client().at(Time::ZERO), std::slice::from_ref(typed)).await?;
-    // Even with a single match.
+    // A pattern counts as a pattern even if it has only one match.
     let is_pattern = paths != [typed.clone()];
     let out = &context.out;
     for (index, path) in paths.iter().enumerate() {
@@ -180,7 +183,7 @@ async fn get(context: &Context, trees: &Trees, typed: &ClusterPath, json: bool) 
         }
         print(out, &found)?;
         out.flush()?;
-        // Scripts pass the lines of `policy get` to `policy set`, so these go to standard error.
+        // Scripts pass the lines of `policy get` to `policy set`, so the notes go to standard error.
         for former in &former {
             context.out.remark(format_args!("{path}: {}", still_holds(former)));
         }
@@ -232,7 +235,7 @@ fn print(out: &Out, found: &DirectoryPolicies) -> Outcome {
     Ok(())
 }
 
-/// Prints what follows from a change.
+/// Prints warnings and notes about the consequences of a policy change.
 fn print_notes(out: &Out, path: &ClusterPath, changed: &PoliciesChanged, former: &[FormerPolicy]) -> Outcome {
     for warning in changed.warnings() {
         out.line(format_args!("warning: {warning}"))?;
@@ -265,7 +268,8 @@ fn print_notes(out: &Out, path: &ClusterPath, changed: &PoliciesChanged, former:
     Ok(())
 }
 
-/// Says each age that destroys in words, since `6m` may be meant as months.
+/// Returns notes that spell out the cutoff time of each policy that deletes data, because a user may have
+/// meant `6m` as months rather than minutes.
 fn age_notes(policies: &Policies, former: &[FormerPolicy]) -> impl Iterator<Item = String> {
     let keep_ns = policies.retention.as_ref().and_then(|retention| retention.kept?.keep_ns);
     let ages = [
@@ -283,7 +287,8 @@ fn age_notes(policies: &Policies, former: &[FormerPolicy]) -> impl Iterator<Item
     })
 }
 
-/// People expect `expire` and `noncurrent` to free space at once.
+/// Returns notes on when space is freed, because users expect `expire` and `noncurrent` to free space
+/// immediately.
 fn space_notes(policies: &Policies) -> impl Iterator<Item = &'static str> {
     let notes = [
         (

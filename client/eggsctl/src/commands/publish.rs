@@ -1,4 +1,4 @@
-//! `publish`: a finished tree takes the place of another one at one instant.
+//! `publish`: atomically replaces one tree with another, finished tree.
 
 use clap::Args;
 use eggs_client::{DroppedPolicy, Publication, PublishError};
@@ -16,22 +16,25 @@ use crate::output::{JsonPath, json_time};
 
 /// Atomically replace a directory or file with a finished one
 ///
-/// At every instant, DST is the old tree or the new one. A reader that opens several files by their paths can meet both.
-/// The command prints a permanent path, which leads to the new tree, whatever is published later.
+/// At every instant, DST is either the old tree or the new tree. A reader that opens several files by their
+/// paths can see files from both. The command prints a permanent path that always leads to the new tree, even
+/// after later publications.
 ///
-/// What is set on a directory stays at its path: quota, policies, grants, snapshots, exports, access keys and keys. A policy
-/// that the new directory has itself wins, but a shorter expire is refused. The old tree is removed under the
-/// name STAGING.replaced-by-publish, and can be restored. Under the policy versioning, the old files stay versions
-/// of their keys. If there is no DST yet, STAGING is moved there.
+/// The settings of a directory stay at its path: quota, policies, grants, snapshots, exports, access keys and
+/// keys. A policy that is set on the new directory takes precedence, but a shorter expire is rejected. The
+/// old tree is removed under the name STAGING.replaced-by-publish, and can be restored. Under the policy
+/// versioning, the old files remain as versions of their keys. If DST does not exist yet, STAGING is moved
+/// there.
 ///
-/// The exit code is 0 only if what was at STAGING has been published. If the command was interrupted, run it again: it
-/// removes what is left of the old tree, and if STAGING is gone, it says since when DST has been there.
+/// The exit code is 0 only if the contents of STAGING have been published. If the command was interrupted,
+/// run it again: it removes the rest of the old tree, and if STAGING no longer exists, it prints since when
+/// the current DST has been there.
 #[derive(Debug, Args)]
 pub struct Publish {
     /// The finished directory or file
     #[arg(value_name = "STAGING", value_parser = crate::args::path())]
     staging: ClusterPath,
-    /// The name it gets
+    /// The path to publish it at
     #[arg(value_name = "DST", value_parser = crate::args::path())]
     destination: ClusterPath,
     #[command(flatten)]
@@ -43,10 +46,10 @@ struct JsonPublication {
     #[serde(flatten)]
     path: JsonPath,
     inode: String,
-    /// The time for `--at`.
+    /// Time of the publication. Passing it to `--at` reads this version.
     at_ns: u64,
     at: Option<String>,
-    /// Relative to a mount of `/`.
+    /// Permanent path of the published version, relative to a mount of `/`.
     fixed_path: String,
     /// The inode that had the name before, or null.
     replaced: Option<String>,

@@ -1,4 +1,4 @@
-//! `purge`: removes deleted entries for good.
+//! `purge`: removes deleted entries permanently.
 
 use std::collections::BTreeMap;
 
@@ -15,36 +15,37 @@ use crate::progress;
 
 /// Remove deleted files and directories permanently
 ///
-/// If PATH is a deleted name, everything that was deleted under that name is purged, with everything deleted in it. If
-/// PATH is a directory that exists, everything that was deleted in it and below is purged. Nothing that exists now is
-/// touched.
+/// If PATH is a deleted name, everything that was deleted under that name is purged, with everything deleted
+/// in it. If PATH is a directory that exists, everything that was deleted in it and below is purged. Existing
+/// files are not affected.
 ///
-/// What is still needed is spared, and the command says why: what a snapshot has, a locked file, what a program has open, a file
-/// that retention keeps under a former name outside your grants, what was replaced by publishing outside PATH, and old versions of a file with a
-/// hard link outside PATH.
+/// Entries that are still needed are spared, and the command prints why: files in a snapshot, locked files,
+/// files that a program has open, files that retention keeps under a former name outside your grants, files
+/// that were replaced by publishing outside PATH, and old versions of a file with a hard link outside PATH.
 ///
-/// Purged names disappear from history, too, and cannot be restored. Their space becomes free, except for files whose contents
-/// are shared with copies or later versions: those stay stored until the last of them is gone.
+/// Purged names also disappear from history, and cannot be restored. Their space is freed, except for files
+/// whose contents are shared with copies or later versions. Such contents stay stored until the last file
+/// that shares them is removed.
 ///
 /// Without --yes, the command only counts what would be purged.
 #[derive(Debug, Args)]
 #[command(after_help = format!("Times are {}.", times::FORMS))]
 pub struct Purge {
-    /// Only what was deleted longer ago than this: 12h, 30d, 6mo (6m is minutes), or before a date
+    /// Purge only what was deleted longer ago than this: 12h, 30d, 6mo (6m is minutes), or before a date
     #[arg(long, value_name = "AGE", value_parser = crate::moment::typed_ago, conflicts_with = "before")]
     older_than: Option<Moment>,
-    /// Only what was deleted before this time
+    /// Purge only what was deleted before this time
     #[arg(long, value_name = "TIME", value_parser = crate::moment::typed)]
     before: Option<Moment>,
-    /// What to purge if PATH exists, and others with this name were deleted
+    /// Choose what to purge if PATH exists and also has deleted entries of the same name
     #[arg(long, value_name = "WHAT")]
     only: Option<Only>,
-    /// Also files with an object lock or a legal hold. Needs the cluster secret
+    /// Purge even files with an object lock or a legal hold. Needs the cluster secret
     #[arg(long)]
     break_locks: bool,
     #[command(flatten)]
     secret: SecretArgs,
-    /// Purge, instead of counting only
+    /// Purge, instead of only counting
     #[arg(long)]
     yes: bool,
     #[command(flatten)]
@@ -56,9 +57,9 @@ pub struct Purge {
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
 enum Only {
-    /// What was deleted under the name
+    /// The deleted entries with this name
     Name,
-    /// What was deleted in the directory that exists now, and below it
+    /// The deleted entries in and below the directory that exists now
     Below,
 }
 
@@ -66,19 +67,19 @@ enum Only {
 struct JsonReport {
     #[serde(flatten)]
     path: JsonPath,
-    /// False if they were only counted.
+    /// False for a dry run, in which entries were only counted.
     done: bool,
-    /// Names whose inode still has another name, or is purged under another one.
+    /// Number of purged names whose inode still has another name, or is purged under another name.
     names: u64,
     files: u64,
     directories: u64,
     refused: u64,
-    /// The sizes of the files that become free, without redundancy.
+    /// Total size of the files whose space is freed, excluding redundancy.
     freed_bytes: u64,
-    /// Purged files that stay stored because others share their contents.
+    /// Number of purged files that stay stored because other files share their contents.
     shared_files: u64,
     shared_bytes: u64,
-    /// The numbers of entries that are still needed, by what needs them.
+    /// Number of entries that were spared, by the reason why they are still needed.
     spared: BTreeMap<&'static str, u64>,
 }
 
@@ -139,7 +140,8 @@ impl Purge {
             Internal(client).lower_last_lock().await?;
         }
         match error {
-            // Without --yes, the rest was counted although some entries would stay.
+            // A dry run (no --yes) still counts the remaining entries when some would be kept, so it prints
+            // the counts instead of the `Incomplete` error.
             Some(error) if self.yes || error.kind() != ErrorKind::Incomplete => Err(error.into()),
             _ if self.yes => Ok(()),
             _ => Err(Failure::refused(&self.path, words)),

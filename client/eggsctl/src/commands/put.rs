@@ -12,16 +12,16 @@ use crate::{copies, progress};
 
 /// Copy local files and directories into the cluster
 ///
-/// A single file is copied to DST, or into DST if that is a directory. With -r, the contents of a single directory are
-/// copied into DST, which is made if it does not exist. With several sources, or a `/` at the end of DST, DST must be a
-/// directory, and every source is copied into it under its own name.
+/// A single file is copied to DST, or into DST if that is a directory. With -r, the contents of a single
+/// directory are copied into DST, which is created if it does not exist. With several sources, or a `/` at
+/// the end of DST, DST must be a directory, and every source is copied into it under its own name.
 ///
-/// Keeps permissions, owners, modification times and extended attributes, and in directories also symbolic links,
-/// pipes, sockets and devices. A pipe or device that is named is read to its end. A file appears when it is complete. A
-/// file with the same name is replaced, and can be restored.
+/// Preserves permissions, owners, modification times and extended attributes, and in directories also
+/// symbolic links, pipes, sockets and devices. A pipe or device that is given as a source is read to its end.
+/// A file appears when it is complete. A file with the same name is replaced, and can be restored.
 ///
-/// If it is interrupted, run the same command again within an hour: files of 64 MiB or more continue where they
-/// stopped.
+/// If the copy is interrupted, run the same command again within an hour: files of 64 MiB or more resume
+/// where they stopped.
 #[derive(Debug, Args)]
 pub struct Put {
     /// Copy directories and everything in them

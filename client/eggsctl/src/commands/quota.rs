@@ -1,4 +1,4 @@
-//! `quota`: limits on what lives below directories.
+//! `quota`: sets and shows limits on the contents of directories.
 
 use clap::{Args, Subcommand};
 use eggs_client::{Limits, Usage};
@@ -13,14 +13,15 @@ use crate::failure::{Failure, Outcome};
 use crate::output::{JsonPath, JsonStored, percent, size, stored_remark, table};
 use crate::stderr::warn;
 
-/// A smaller size without a unit gets a warning: people who type `--history 50` may mean gigabytes, days or versions.
+/// Sizes below this get a warning if they have no unit, because a user who types `--history 50` may mean
+/// gigabytes, days or versions.
 const UNWARNED_BYTES_MIN: u64 = 1000;
 
 /// Limit the bytes, files and history of a directory
 ///
-/// A quota counts all live data in the directory and below it: the sizes of files as they are read, and the number of files, symbolic
-/// links and directories. Deleted files and old versions do not count, so `rm` makes room at once. What would exceed a quota is refused; in
-/// a mount with EDQUOT.
+/// A quota counts all live data in the directory and below it: the logical sizes of files, and the number of
+/// files, symbolic links and directories. Deleted files and old versions do not count, so `rm` frees quota
+/// immediately. A write that would exceed a quota is rejected; in a mount it fails with EDQUOT.
 #[derive(Debug, Args)]
 pub struct Quota {
     #[command(subcommand)]
@@ -29,22 +30,22 @@ pub struct Quota {
 
 #[derive(Debug, Subcommand)]
 enum QuotaCommand {
-    /// Set limits on a directory; one that is not given stays as it is
+    /// Set limits on a directory; limits that are not given stay unchanged
     ///
-    /// A limit may be below what the directory holds. In a closed cluster only admins may do this.
+    /// A limit may be below the directory's current usage. In a closed cluster only admins may set limits.
     Set {
         /// The directory
         #[arg(value_name = "PATH", value_parser = args::path())]
         path: ClusterPath,
         #[command(flatten)]
         limits: LimitArgs,
-        /// Set --history although the directory has more, which is then removed
+        /// Set --history even if the directory has more history than the limit; the excess is then removed
         #[arg(long)]
         yes: bool,
         #[command(flatten)]
         json: JsonFlag,
     },
-    /// Print what a directory holds, its quota, and the quotas above it
+    /// Print a directory's usage, its quota, and the quotas above it
     Get {
         /// The directory
         #[arg(value_name = "PATH", value_parser = args::path())]
@@ -75,17 +76,17 @@ enum QuotaCommand {
 #[derive(Debug, Clone, Copy, Args)]
 #[group(required = true, multiple = true)]
 struct LimitArgs {
-    /// The most bytes, as in 500M or 10G (powers of 1024), or none
+    /// Maximum number of bytes, as in 500M or 10G (powers of 1024), or none
     #[arg(long, value_name = "SIZE", value_parser = bytes)]
     bytes: Option<Limit>,
-    /// The most files, symbolic links and directories, as in 500k or 1M (powers of 1000), or none
+    /// Maximum number of files, symbolic links and directories, as in 500k or 1M (powers of 1000), or none
     #[arg(long, value_name = "N", value_parser = files)]
     files: Option<Limit>,
-    /// The most bytes of deleted files and old versions, or none. Beyond it, the oldest that no snapshot keeps are removed permanently,
-    /// whatever the policy keep says
+    /// Maximum bytes of deleted files and old versions, or none. Above this limit, the oldest that no
+    /// snapshot keeps are removed permanently, regardless of the policy keep
     #[arg(long, value_name = "SIZE", value_parser = history)]
     history: Option<Limit>,
-    /// The fewest parity blocks that writers may choose, or none. Both 4+2 and mirror3 have 2
+    /// Minimum number of parity blocks that writers may choose, or none. Both 4+2 and mirror3 have 2
     #[arg(long, value_name = "N", value_parser = parity)]
     min_parity: Option<Limit>,
 }
@@ -105,7 +106,7 @@ impl LimitArgs {
     }
 }
 
-/// A number, or `none`.
+/// A limit given on the command line: a number, or `none` for no limit.
 #[derive(Debug, Clone, Copy)]
 struct Limit(Option<u64>);
 
@@ -151,11 +152,11 @@ struct JsonQuota {
     #[serde(flatten)]
     path: JsonPath,
     used_bytes: u64,
-    /// Null is no limit.
+    /// The byte limit, or null if there is no limit.
     limit_bytes: Option<u64>,
     used_files: u64,
     limit_files: Option<u64>,
-    /// These three only where such a limit is set.
+    /// Bytes of history. This field and the next two are present only if the corresponding limit is set.
     #[serde(skip_serializing_if = "Option::is_none")]
     used_history_bytes: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -164,12 +165,12 @@ struct JsonQuota {
     min_parity: Option<u32>,
     #[serde(flatten)]
     stored: Option<JsonStored>,
-    /// Only of one directory: the quotas above it, the nearest first.
+    /// The quotas above the directory, nearest first. Present only when a single directory is queried.
     #[serde(skip_serializing_if = "Option::is_none")]
     above: Option<Vec<JsonQuota>>,
 }
 
-/// A directory's path, and what it holds.
+/// A directory's path and its usage.
 type Row = (Vec<u8>, Usage);
 
 fn json_quota((path, usage): &Row) -> JsonQuota {
@@ -240,7 +241,7 @@ impl Quota {
     }
 }
 
-/// A slip of the finger must not destroy history.
+/// Fails if the directory has more history than `limit`, so that a typo cannot destroy history.
 async fn check_history_fits(context: &Context, path: &ClusterPath, limit: u64) -> Outcome {
     let past_bytes = context.trees().await?.usage(path).await?.usage.past_bytes;
     if past_bytes <= limit {

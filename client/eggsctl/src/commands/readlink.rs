@@ -10,7 +10,7 @@ use eggs_trees::{About, ClusterPath, glob};
 /// Print the targets of symbolic links
 #[derive(Debug, Args)]
 pub struct Readlink {
-    /// Links
+    /// The symbolic links to read
     #[arg(required = true, value_name = "PATH", value_parser = crate::args::path())]
     paths: Vec<ClusterPath>,
 }

@@ -1,4 +1,4 @@
-//! `recover`: the last host of a cluster continues without those that are permanently lost.
+//! `recover`: lets the last host of a cluster continue without the hosts that are permanently lost.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -14,11 +14,11 @@ use crate::output::{Out, count, table};
 
 /// Recover the metadata from one host when most hosts are permanently lost
 ///
-/// A cluster that has lost most of its hosts can neither read nor write, although the last host still has the metadata. This command
-/// lets that host continue alone.
+/// A cluster that has lost most of its hosts can neither read nor write, although the last host still has the
+/// metadata. This command lets that host continue alone.
 ///
-/// Stop the services of the host and run the command there. Without options it lists the hosts that the cluster had. With --lost it
-/// prints what would happen; add --yes to do it.
+/// Stop the services of the host and run the command there. Without options it lists the hosts that the
+/// cluster had. With --lost it prints what would happen; add --yes to do it.
 ///
 /// The last changes before the loss may be missing. Never start the lost hosts again with their old data.
 ///
@@ -28,10 +28,10 @@ pub struct Recover {
     /// The data directory of this host, with the directories shuckle, shard and crossdir
     #[arg(value_name = "DIR")]
     data: PathBuf,
-    /// The name of a host that will never come back; can be repeated
+    /// The name of a permanently lost host; can be repeated
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     lost: Vec<String>,
-    /// Do it, instead of printing what would happen
+    /// Perform the recovery, instead of printing what would happen
     #[arg(long, requires = "lost")]
     yes: bool,
     #[command(flatten)]
@@ -41,22 +41,23 @@ pub struct Recover {
 #[derive(Debug, Serialize)]
 struct JsonRecover {
     hosts: Vec<JsonHost>,
-    /// In all logs of this host together.
+    /// Total number of entries in all logs on this host.
     entries: u64,
-    /// Groups that have a majority without the lost hosts.
+    /// Number of groups that have a majority without the lost hosts.
     live: usize,
-    /// Groups without a majority that only this host has. They continue if `recovered` is true.
+    /// Number of groups that have no majority and survive only on this host. They resume service if
+    /// `recovered` is true.
     alone: usize,
-    /// Groups without a majority that other hosts have, too.
+    /// Number of groups that have no majority and also survive on other hosts.
     elsewhere: usize,
-    /// Groups without a majority in which this host has no vote.
+    /// Number of groups that have no majority and in which this host has no vote.
     no_vote: usize,
     recovered: bool,
 }
 
 #[derive(Debug, Serialize)]
 struct JsonHost {
-    /// Empty for this host.
+    /// The host's name, or empty for this host.
     name: String,
     groups: usize,
     lost: bool,

@@ -1,4 +1,4 @@
-//! `repairs`: shows what the janitor does.
+//! `repairs`: shows the janitor's tasks and their progress.
 
 use std::time::Duration;
 
@@ -15,14 +15,15 @@ use crate::failure::Outcome;
 use crate::output::{size, table};
 use crate::tables::unreachable;
 
-/// The time between two tables of --watch.
+/// Interval at which `--watch` prints the table.
 const WATCH: Duration = Duration::from_secs(1);
 
 /// Show what the janitor does: repair, scrub, balancing, spreading, garbage collection, jobs
 ///
-/// Prints the janitors that share the work, and the progress, speed and remaining time of each task. CAN LOSE is how many more blocks can be lost before one
-/// of its files loses data. For "spread", it prints how many spans have several blocks in one failure domain, and how
-/// many of these can be spread now. Example: eggsctl repairs --watch
+/// Prints the janitors that share the work, and the progress, speed and remaining time of each task. CAN LOSE
+/// is how many more blocks can be lost before one of the task's files loses data. For "spread", it prints how
+/// many spans have several blocks in one failure domain, and how many of these can be spread now. Example:
+/// eggsctl repairs --watch
 #[derive(Debug, Args)]
 #[command(visible_alias = "repair")]
 pub struct Repairs {
@@ -75,7 +76,7 @@ fn text(map: &pb::ClusterMapReply) -> String {
     format!("{text}\n{}", table(header, &[2, 3, 4, 5, 6], rows))
 }
 
-/// A table of the janitors, and an empty line.
+/// Formats a table of the janitors, followed by an empty line.
 fn members(janitor: &pb::JanitorInfo) -> String {
     let rows = janitor.members.iter().map(|member| {
         let chosen = if member.boot == janitor.boot { "; does the work that is not shared" } else { "" };
@@ -85,7 +86,7 @@ fn members(janitor: &pb::JanitorInfo) -> String {
     format!("{}\n", table(["JANITOR", "ADDRESS", "MOVED", "SHARE"], &[2], rows))
 }
 
-/// What a janitor does, in words: `1/3 of the files`, or why it has no share.
+/// Describes a janitor's share of the work, such as `1/3 of the files`, or why it has no share.
 fn share(member: &pb::JanitorMember) -> String {
     match member.share.map_or(0, |share| share.count) {
         0 if member.stuck => "none: its repairs fail or are slow, see its log".to_owned(),

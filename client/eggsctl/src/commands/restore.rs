@@ -1,4 +1,4 @@
-//! `restore`: brings back a cluster whose metadata is lost, from its disks or from a bucket.
+//! `restore`: restores a cluster whose metadata is lost, from its disks or from a bucket.
 
 mod report;
 
@@ -18,38 +18,44 @@ use crate::failure::{Failure, Outcome};
 use crate::global::{DEFAULT_DATA, data_directory};
 use crate::{prompt, restoring};
 
-/// Bring back a cluster whose metadata is lost, from the backups on its disks or in a bucket
+/// Restore a cluster whose metadata is lost, from the backups on its disks or in a bucket
 ///
-/// Stop what is left of the cluster, and give all its disks that are on this machine, its bucket, or both. Everything comes back as of
-/// one instant: files, history, versions, snapshots, object locks, policies, quotas, users and grants. The result is a new cluster of one
-/// host, which takes over the disks and the bucket. The old one can never use them again.
+/// Stop what is left of the cluster, and list all its disks that are on this machine, its bucket, or both.
+/// Everything is restored as of one instant: files, history, versions, snapshots, object locks, policies,
+/// quotas, users and grants. The result is a new cluster of one host, which takes over the disks and the
+/// bucket. The old cluster can never use them again.
 ///
-/// It first checks the whole backup, and prints what it will do. Without --yes it then asks, or ends if there is no terminal. If it is
-/// interrupted, run it again. A bucket needs its credentials and EGGS_BUCKET_KEY in the environment.
+/// The command first checks the whole backup, and prints what it will do. Without --yes it then asks for
+/// confirmation, or exits if there is no terminal. If it is interrupted, run it again. A bucket needs its
+/// credentials and EGGS_BUCKET_KEY in the environment.
 ///
-/// To rehearse it, or to fetch a file from an older backup, add --read-only and a new --data directory. The cluster can go on running.
+/// To rehearse a restore, or to fetch a file from an older backup, add --read-only and a new --data
+/// directory. The cluster can keep running meanwhile.
 ///
 /// Example: eggsctl restore /mnt/a /mnt/b /mnt/c /mnt/d --data /srv/eggs
 #[derive(Debug, Args)]
 pub struct Restore {
-    /// The directory of a disk, or a bucket, as in s3://bucket/prefix. Empty directories and dead disks are passed over
+    /// The directory of a disk, or a bucket, as in s3://bucket/prefix. Empty directories and dead disks are
+    /// skipped
     #[arg(value_name = "DISK", required = true, value_parser = OsStringValueParser::new().try_map(place))]
     places: Vec<Place>,
     #[arg(long, env = "EGGS_DATA", value_name = "DIR", help = format!("Data directory of the restored cluster. What is left of the old one there is moved aside [default: {}]", DEFAULT_DATA), value_parser = PathBufValueParser::new().try_map(eggs_daemon::args::folder))]
     data: Option<PathBuf>,
-    /// Take the last backup up to this time, instead of the newest: 2h (ago), 'yesterday 18:00', RFC 3339. Only a bucket keeps old ones
+    /// Restore the last backup up to this time, instead of the newest: 2h (ago), 'yesterday 18:00', RFC 3339.
+    /// Only a bucket keeps old backups
     #[arg(long, value_name = "TIME", value_parser = Typed::parse)]
     at: Option<Typed>,
-    /// The secret of the old cluster, with which logins and access keys stay valid [default: secret in the data directory, else a new one]
+    /// The secret of the old cluster, with which logins and access keys stay valid
+    /// [default: secret in the data directory, else a new one]
     #[arg(long, value_name = "FILE")]
     secret_file: Option<PathBuf>,
-    /// Make a cluster that can only be read, and change nothing on the disks or in the bucket
+    /// Create a read-only cluster, and change nothing on the disks or in the bucket
     #[arg(long, requires = "data")]
     read_only: bool,
-    /// Which line of backups to take, if several compete. They are listed then
+    /// The line of backups to restore, if several lines have diverged. The command lists them in that case
     #[arg(long, value_name = "N")]
     line: Option<usize>,
-    /// Do it without asking
+    /// Restore without asking for confirmation
     #[arg(short, long)]
     yes: bool,
     #[command(flatten)]
@@ -85,7 +91,7 @@ impl Restore {
         }
     }
 
-    /// Asks for a line if several compete.
+    /// Prepares the restore. If several lines of backups have diverged, asks the user to choose one.
     async fn prepare(&self, context: &Context, progress: &Progress) -> Outcome<Prepared> {
         let mut restore = self.request()?;
         let preparing = async {
@@ -129,7 +135,8 @@ impl Restore {
         })
     }
 
-    /// False if there is nobody to ask.
+    /// Returns whether the restore may proceed, asking the user if necessary. Returns false if confirmation
+    /// is needed but the user cannot be asked.
     async fn is_confirmed(&self) -> Outcome<bool> {
         if self.read_only || !self.may_ask() {
             return Ok(self.yes || self.read_only);
@@ -154,7 +161,7 @@ async fn ask_for_line(context: &Context, lines: &[Line]) -> Outcome<usize> {
     Err(Failure::refused("", "no line was chosen: nothing was changed"))
 }
 
-/// For clap. A bucket may be written as for `up --disk`.
+/// Parses a `DISK` argument for clap. A bucket may also be written in the syntax of `up --disk`.
 fn place(typed: OsString) -> Result<Place, String> {
     if !Address::is_meant(typed.as_encoded_bytes()) {
         return Ok(Place::Disk(typed.into()));

@@ -1,4 +1,4 @@
-//! `restripe`: rewrites files as the policies are now.
+//! `restripe`: rewrites files according to the current policies.
 
 use clap::{Args, Subcommand};
 use eggs_client::upkeep::Need;
@@ -14,12 +14,12 @@ use crate::failure::{Failure, Outcome};
 use crate::output::{size, table};
 use crate::tables;
 
-/// Rewrite the files below a directory as its policies are now
+/// Rewrite the files below a directory according to its current policies
 ///
-/// A changed policy applies to new files only. With this command the janitor also rewrites the old files, in the
-/// background. It leaves out files that would be stored as they are, and does not disturb readers. It takes no
-/// redundancy from a file that a hard link, a copy, a snapshot or history in another directory needs. Examples:
-/// eggsctl restripe /archive --wait; eggsctl restripe ls; eggsctl restripe cancel 3
+/// A changed policy applies to new files only. With this command the janitor also rewrites the old files, in
+/// the background. It skips files whose layout would not change, and does not disturb readers. It does not
+/// reduce a file's redundancy below what a hard link, a copy, a snapshot or history in another directory
+/// needs. Examples: eggsctl restripe /archive --wait; eggsctl restripe ls; eggsctl restripe cancel 3
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub struct Restripe {
@@ -28,7 +28,7 @@ pub struct Restripe {
     /// The directory
     #[arg(value_name = "PATH", value_parser = crate::args::path(), required = true)]
     path: Option<ClusterPath>,
-    /// Wait until it is done, indefinitely unless --timeout is given
+    /// Wait until the job is done, indefinitely unless --timeout is given
     #[arg(long)]
     wait: bool,
     #[command(flatten)]
@@ -42,7 +42,7 @@ enum RestripeCommand {
     /// List the jobs in progress, and the last finished ones
     #[command(visible_alias = "list")]
     Ls(JsonFlag),
-    /// Cancel a job; files that it has rewritten stay as they are now
+    /// Cancel a job; files that it has already rewritten keep their new layout
     #[command(visible_aliases = ["rm", "remove"])]
     Cancel {
         /// The number of the job, from `eggsctl restripe ls`
@@ -76,7 +76,7 @@ impl Restripe {
 
     async fn begin(&self, context: &Context, path: &ClusterPath) -> Outcome {
         let client = context.admin(&self.secret).await?;
-        // Links are followed, as `policy set` does.
+        // Follow symbolic links, as `policy set` does.
         let found = client.directory(path.as_bytes()).await.about(path)?;
         let words = escape(path.as_bytes());
         let mut job = client.put_restripe(found.inode(), &words).await.about(path)?;

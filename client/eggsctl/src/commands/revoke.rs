@@ -1,4 +1,4 @@
-//! `revoke`: ends a grant.
+//! `revoke`: removes a grant.
 
 use std::time::Duration;
 
@@ -12,16 +12,18 @@ use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::roles::or_group;
 
-/// A revoke must work while a shard is down. After this time, it does not say what a group still allows.
+/// Timeout for checking whether the user still has access through a group. The check is skipped after this
+/// time, because a revoke must work while a shard is down.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// End the grant of a user or group on a directory
+/// Revoke the grant of a user or group on a directory
 ///
-/// Programs and mounts of the user lose it within seconds. Grants on other directories stay, also on those above and below. If
-/// several grants have the same path, PATH means the directory that is there now, and --inode names any of them.
+/// The user's programs and mounts lose the grant within seconds. Grants on other directories stay, including
+/// directories above and below. If several grants have the same path, PATH means the directory that is there
+/// now, and --inode can select any of them.
 #[derive(Debug, Args)]
 pub struct Revoke {
-    /// The name, as `eggsctl user ls` prints it, or group:NAME
+    /// The user's name, as `eggsctl user ls` prints it, or group:NAME
     #[arg(value_name = "USER")]
     user: String,
     /// The directory, as `eggsctl grants` prints it

@@ -10,27 +10,28 @@ use crate::prompt;
 
 /// Remove files, links and (with -r) directories
 ///
-/// Removed files can be restored with `eggsctl undelete`, for as long as the policy `keep` of their directory says.
-/// `eggsctl ls --dead` lists them.
+/// Removed files can be restored with `eggsctl undelete`, for as long as the policy `keep` of their directory
+/// says. `eggsctl ls --dead` lists them.
 #[derive(Debug, Args)]
 pub struct Rm {
     /// Remove directories and everything in them
     #[arg(short, long, visible_short_alias = 'R')]
     recursive: bool,
-    /// Ignore what does not exist
+    /// Ignore paths that do not exist
     #[arg(short, long)]
     force: bool,
     /// Ask before each PATH is removed
     #[arg(short, long, conflicts_with = "force")]
     interactive: bool,
-    /// Treat `*`, `?` and `[a-z]` in PATH as patterns, unless a name is exactly as it was typed
+    /// Treat `*`, `?` and `[a-z]` in PATH as patterns, unless a name matches literally
     #[arg(long)]
     glob: bool,
-    /// Remove the part of a file that an interrupted `put`, `cp` or `sync` has sent to PATH, which frees its space within
-    /// minutes. Works for the user and on the host that started the copy. What is at PATH stays
+    /// Remove the partial file that an interrupted `put`, `cp` or `sync` has sent to PATH, which frees its
+    /// space within minutes. Works only for the user and on the host that started the copy. An existing file
+    /// at PATH is kept
     #[arg(long, conflicts_with_all = ["recursive", "glob"])]
     unfinished: bool,
-    /// What to remove
+    /// The paths to remove
     #[arg(required_unless_present = "force", value_name = "PATH", value_parser = crate::args::path())]
     paths: Vec<ClusterPath>,
 }
@@ -47,7 +48,7 @@ impl Rm {
             self.paths.clone()
         };
         for path in &paths {
-            // Nothing is removed without a clear yes.
+            // With `--interactive`, remove a path only after an explicit yes.
             if !self.interactive || prompt::yes(&format!("eggsctl: rm: remove {path}?")).await? {
                 context.out.note(self.remove(&trees, path).await)?;
             }

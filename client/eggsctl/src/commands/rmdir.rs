@@ -8,10 +8,10 @@ use crate::failure::Outcome;
 
 /// Remove empty directories
 ///
-/// `eggsctl undelete` restores them. `eggsctl ls --dead` of the directory above lists them.
+/// `eggsctl undelete` restores them. `eggsctl ls --dead` of the parent directory lists them.
 #[derive(Debug, Args)]
 pub struct Rmdir {
-    /// Remove the directories above too, as long as they are empty
+    /// Remove the parent directories too, as long as they are empty
     #[arg(short, long)]
     parents: bool,
     /// Directories to remove

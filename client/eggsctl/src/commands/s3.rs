@@ -1,4 +1,4 @@
-//! `s3`: access keys, with which programs use the cluster through a gateway.
+//! `s3`: manages the access keys with which programs use the cluster through an S3 gateway.
 
 use clap::{Args, Subcommand};
 use eggs_client::{AccessKey, Client, ClusterRole, NewAccessKey, UserRole};
@@ -15,12 +15,13 @@ use crate::roles::TypedRole;
 use crate::roles::state;
 use crate::start_notes;
 
-/// The default of `eggsctl up --s3`. The cluster does not know where its gateways are.
+/// Fallback endpoint for the printed profile: the default of `eggsctl up --s3`. The cluster does not know
+/// where its gateways are.
 const ENDPOINT: &str = "http://127.0.0.1:9000";
 
 /// Manage access through S3
 ///
-/// `eggsctl up --s3` and `eggs-s3` serve it. Buckets are directories, and keys of objects are paths.
+/// `eggsctl up --s3` and `eggs-s3` serve the S3 API. Buckets are directories, and object keys are paths.
 #[derive(Debug, Args)]
 pub struct S3 {
     #[command(subcommand)]
@@ -29,22 +30,23 @@ pub struct S3 {
 
 #[derive(Debug, Subcommand)]
 enum S3Command {
-    /// Manage access keys: your own, or as an admin those of all users. A key has the rights of its user in directories
+    /// Manage access keys: your own, or as an admin the keys of all users. A key has its user's rights in
+    /// directories
     #[command(subcommand)]
     Key(KeyCommand),
 }
 
 #[derive(Debug, Subcommand)]
 enum KeyCommand {
-    /// Make an access key, and print it as a profile for ~/.aws/config
+    /// Create an access key, and print it as a profile for ~/.aws/config
     ///
-    /// The secret cannot be printed again. In a cluster without users, the user is added as a writer. Example: eggsctl s3 key add ann >>
-    /// ~/.aws/config
+    /// The secret cannot be printed again. In a cluster without users, the user is added as a writer.
+    /// Example: eggsctl s3 key add ann >> ~/.aws/config
     Add(KeyAdd),
     /// List access keys, without their secrets
     #[command(visible_alias = "ls")]
     List(KeyList),
-    /// Remove an access key: gateways refuse it within ten seconds
+    /// Remove an access key: gateways reject it within ten seconds
     #[command(visible_alias = "remove")]
     Rm {
         /// The id, as `eggsctl s3 key list` prints it
@@ -66,16 +68,17 @@ struct KeyAdd {
     /// The directory whose children are the buckets
     #[arg(long, value_name = "PATH", value_parser = crate::args::path(), default_value = "/")]
     root: ClusterPath,
-    /// Only read, whatever the user may do
+    /// Make the key read-only, even if the user may write
     #[arg(long)]
     read_only: bool,
     /// The owner of new files. If the user has a uid, that replaces the default [default: you]
     #[arg(long, value_name = "NUMBER")]
     uid: Option<u32>,
-    /// Their group, likewise [default: yours]
+    /// The group of new files. If the user has a gid, that replaces the default [default: yours]
     #[arg(long, value_name = "NUMBER")]
     gid: Option<u32>,
-    /// The permission bits that new files and directories do not get, octal. A file that is replaced keeps its own
+    /// The permission bits to clear on new files and directories, in octal. A file that is replaced keeps its
+    /// permissions
     #[arg(long, value_name = "MASK", default_value = "022", value_parser = umask)]
     umask: u32,
     #[arg(long, value_name = "URL", help = format!("The address of the gateway, for the profile [default: that of a cluster on this machine, else {ENDPOINT}]"))]
@@ -91,7 +94,7 @@ struct KeyAdd {
 
 #[derive(Debug, Args)]
 struct KeyList {
-    /// Only those of this user
+    /// List only the keys of this user
     #[arg(value_name = "USER")]
     user: Option<String>,
     #[command(flatten)]
@@ -133,7 +136,7 @@ impl KeyAdd {
         let user = self.user.as_ref().or(client.login().map(|login| &login.name));
         let user =
             user.ok_or_else(|| Failure::Usage("USER is needed, since you have no login".to_owned()))?;
-        // A wrong root is found before a user is added.
+        // Resolve the root first, so that an invalid root fails before a user is added.
         let policies = client.policies(&self.root).await.about(&self.root)?.effective;
         let (uid, gid) = self.owner(self.ensure_user(context, client, user).await?);
         let new = NewAccessKey::default()
@@ -152,7 +155,7 @@ impl KeyAdd {
             extend(&mut document, json!({ "secret_access_key": secret, "endpoint": endpoint }));
             return out.json(&document);
         }
-        // The AWS tools refuse the whole file if two profiles have the same name.
+        // The AWS tools reject the whole file if two profiles have the same name.
         let profile = match &self.profile {
             Some(profile) => profile.clone(),
             None if is_first => user.clone(),
@@ -182,7 +185,7 @@ impl KeyAdd {
         let keep = policies.retention.and_then(|retention| retention.kept?.keep_ns);
         if keep != Some(0) && !self.read_only {
             let keep = match keep {
-                // A new cluster gets its first policy within seconds.
+                // No policy is set yet. A new cluster gets its first policy within seconds.
                 None => "in history".to_owned(),
                 Some(eggs_proto::retention::ALL_TIME) => "for good".to_owned(),
                 Some(keep) => format!("for {}", times::duration_text(std::time::Duration::from_nanos(keep))),
@@ -194,7 +197,8 @@ impl KeyAdd {
         Ok(())
     }
 
-    /// The uid and gid to store with the key. With 0 and 0, it follows those of its user.
+    /// Returns the uid and gid to store with the key. `(0, 0)` means that the key uses its user's uid and
+    /// gid.
     fn owner(&self, of_user: Option<(u32, u32)>) -> (u32, u32) {
         if of_user.is_some() && self.uid.is_none() && self.gid.is_none() {
             return (0, 0);
@@ -203,15 +207,17 @@ impl KeyAdd {
         (self.uid.unwrap_or(uid), self.gid.unwrap_or(gid))
     }
 
-    /// Adds the user if it is missing, and its role is clear. A mistyped name must not get the right to write everywhere. Returns the
-    /// user's uid and gid.
+    /// Adds the user if it does not exist, and returns the user's uid and gid.
+    ///
+    /// A missing user is added only if `--role` was given or the cluster has no users, so that a mistyped
+    /// name does not get write access everywhere.
     async fn ensure_user(
         &self,
         context: &Context,
         client: &Client,
         name: &str,
     ) -> Outcome<Option<(u32, u32)>> {
-        // Only admins may list users.
+        // Skip the lookup for the caller's own user, because only admins may list users.
         if self.role.is_none() && client.login().is_some_and(|login| login.name == name) {
             return Ok(client.owner());
         }
@@ -238,7 +244,8 @@ impl KeyAdd {
     }
 }
 
-/// The gateway that `up` has last run for this cluster, if its data directory is on this machine.
+/// Returns the endpoint of the gateway that `up` last ran for this cluster, if the cluster's data directory
+/// is on this machine.
 async fn endpoint_of_up(client: &Client) -> Option<String> {
     let map = client.cluster_map().await.ok()?;
     start_notes::s3_endpoint(&eggs_embedded::data_of(client.cluster_id(), &map)?)

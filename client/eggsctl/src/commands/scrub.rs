@@ -1,4 +1,4 @@
-//! `scrub`: shows when everything was checked last, and starts the check of single disks.
+//! `scrub`: shows the progress of the periodic check of all blocks, and starts the check of individual disks.
 
 use clap::Args;
 use eggs_proto::pb;
@@ -14,14 +14,16 @@ use crate::tables;
 
 /// Show the progress of scrub, the regular check of all files, or check some disks now
 ///
-/// The janitor checks every block of every file once per --scrub-period, which is 30 days by default, and repairs bad
-/// ones. With disks, it checks all of their blocks now; that needs an admin. Example: eggsctl scrub; eggsctl scrub /disks/1 --wait
+/// The janitor checks every block of every file once per --scrub-period, which is 30 days by default, and
+/// repairs bad blocks. If disks are given, it checks all of their blocks now; only an admin can request that.
+/// Example: eggsctl scrub; eggsctl scrub /disks/1 --wait
 #[derive(Debug, Args)]
 pub struct Scrub {
-    /// Disks to check now, by the id that `eggsctl disk ls` prints, by HOST:/PATH, or by the directory if only one disk has it
+    /// Disks to check now, by the id that `eggsctl disk ls` prints, by HOST:/PATH, or by the directory if
+    /// only one disk has it
     #[arg(value_name = "DISK")]
     disks: Vec<String>,
-    /// Wait until they are checked, indefinitely unless --timeout is given
+    /// Wait until the disks are checked, indefinitely unless --timeout is given
     #[arg(long, requires = "disks")]
     wait: bool,
     #[command(flatten)]
@@ -32,16 +34,16 @@ pub struct Scrub {
 
 #[derive(Debug, Serialize)]
 struct JsonScrub {
-    /// Shards that this round has checked, of 256.
+    /// Number of shards that this round has checked, out of 256.
     shards_done: u64,
     bytes_checked: u64,
-    /// The same number, under the name that it has in `repairs`.
+    /// Same as `bytes_checked`, under the name that `repairs` uses.
     bytes_done: u64,
     bytes_per_second: u64,
     state: String,
-    /// Bad blocks that readers or scrub have found and that are not repaired yet.
+    /// Number of bad blocks that readers or scrub have found and that are not repaired yet.
     bad_blocks: u64,
-    /// The disks that have a scrub of their own.
+    /// The disks that are being scrubbed individually.
     disks: Vec<Disk>,
 }
 
@@ -64,7 +66,7 @@ impl Scrub {
         self.print(context, &map, &ids)
     }
 
-    /// `started`: the disks whose scrub this command has started.
+    /// Prints the progress of scrub. `started` lists the disks whose scrub this command has started.
     fn print(&self, context: &Context, map: &pb::ClusterMapReply, started: &[u64]) -> Outcome {
         let mut tasks = map.janitor.iter().flat_map(|janitor| &janitor.tasks);
         let task = tasks.find(|task| task.kind() == JanitorTaskScrub).cloned().unwrap_or_default();

@@ -14,8 +14,9 @@ use crate::tables;
 
 /// Show the replicas of metadata, add, remove and move them, and choose leaders
 ///
-/// Every shard, the coordinator (crossdir) and the registry (shuckle) is a group of replicas on different hosts. The
-/// cluster keeps their number and spreads them by itself. You need these commands only if you want something else.
+/// Every shard, the coordinator (crossdir) and the registry (shuckle) is a group of replicas on different
+/// hosts. The cluster maintains the number of replicas and spreads them automatically. You need these
+/// commands only to override that placement.
 #[derive(Debug, Args)]
 pub struct Shard {
     #[command(subcommand)]
@@ -40,8 +41,8 @@ enum ShardCommand {
     AddReplica(OneHost),
     /// Remove a replica from a host
     ///
-    /// Refused if too few replicas would be left to be safe; --force removes it anyway. Example: eggsctl shard
-    /// remove-replica 7 host-a
+    /// Fails if too few replicas would be left to be safe; --force removes the replica anyway. Example:
+    /// eggsctl shard remove-replica 7 host-a
     RemoveReplica(OneHost),
     /// Move a replica to another host; the old one is removed once the new one has a copy and a vote
     ///
@@ -49,14 +50,16 @@ enum ShardCommand {
     MoveReplica(TwoHosts),
     /// Make the replica on a host the leader
     ///
-    /// The group prefers this leader, also after the host was down, until the cluster balances its leaders again.
-    /// Example: eggsctl shard transfer-leader 0-85 host-a
+    /// The group prefers this leader, even after the host has been down, until the cluster rebalances its
+    /// leaders. Example: eggsctl shard transfer-leader 0-85 host-a
     TransferLeader(OneHost),
-    /// Raise the number of replicas of every group, as after a restore. The cluster needs as many hosts
+    /// Raise the number of replicas of every group, for example after a restore. The cluster needs that many
+    /// hosts
     ///
-    /// The number cannot be lowered. `eggsctl status --wait` waits until the replicas are made. Example: eggsctl shard set-replicas 3
+    /// The number cannot be lowered. `eggsctl status --wait` waits until the replicas are created. Example:
+    /// eggsctl shard set-replicas 3
     SetReplicas {
-        /// 3 or 5
+        /// The new number of replicas: 3 or 5
         #[arg(value_name = "COUNT")]
         replicas: u32,
         #[command(flatten)]
@@ -82,7 +85,7 @@ struct TwoHosts {
     /// The host that has the replica
     #[arg(value_name = "FROM")]
     from: String,
-    /// The host that gets it
+    /// The host that the replica moves to
     #[arg(value_name = "TO")]
     to: String,
     #[command(flatten)]
@@ -91,10 +94,10 @@ struct TwoHosts {
 
 #[derive(Debug, Args)]
 struct Change {
-    /// Do it even if too few replicas would be left to be safe, or if a host is down
+    /// Make the change even if too few replicas would be left to be safe, or if a host is down
     #[arg(long)]
     force: bool,
-    /// Do not wait until it is done
+    /// Do not wait until the change is complete
     #[arg(long)]
     no_wait: bool,
     #[command(flatten)]
@@ -110,7 +113,7 @@ impl Shard {
                 let map = context.client().await?.cluster_map().await?;
                 let view = View::new(&map);
                 let mut groups = Groups::of(&typed);
-                // Unless groups were named, only those that exist.
+                // If no groups were named, list only the groups that exist.
                 groups.retain(|&group| !typed.is_empty() || view.group(group).is_some());
                 print(context, &map, &groups, json)
             }
@@ -192,7 +195,7 @@ fn state(view: &View<'_>, place: &pb::GroupPlace) -> &'static str {
     }
 }
 
-/// `a, b (12 behind), c (down)`.
+/// Formats the hosts of `stores` with their state, as in `a, b (12 behind), c (down)`.
 fn replicas(view: &View<'_>, place: &pb::GroupPlace, stores: &[u64]) -> String {
     let one = |&store: &u64| {
         let host = view.host(store);
@@ -214,10 +217,10 @@ fn replicas(view: &View<'_>, place: &pb::GroupPlace, stores: &[u64]) -> String {
     if texts.is_empty() { "-".to_owned() } else { texts.join(", ") }
 }
 
-/// What the commands that take groups accept, for their help.
+/// Help text for the arguments that select groups.
 const GROUPS_HELP: &str = "0 to 255, a range as in 0-15, `crossdir`, `shuckle`, `all`; several with commas";
 
-/// Groups as typed: `7`, `0-15`, `1,2,crossdir`, `all`.
+/// Groups selected on the command line, such as `7`, `0-15`, `1,2,crossdir` or `all`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Groups(Vec<GroupId>);
 
@@ -235,7 +238,7 @@ impl Groups {
         Ok(Groups(groups))
     }
 
-    /// All groups that were typed, each once and in order; every group if none was typed.
+    /// Returns the selected groups, sorted and deduplicated, or all groups if `typed` is empty.
     fn of(typed: &[Groups]) -> Vec<GroupId> {
         let mut groups: Vec<GroupId> = typed.iter().flat_map(|groups| groups.0.iter().copied()).collect();
         if typed.is_empty() {

@@ -1,4 +1,4 @@
-//! `share`: links that show a file or a directory without a login.
+//! `share`: manages links that give access to a file or a directory without a login.
 
 use std::ffi::{OsStr, OsString};
 use std::time::Duration;
@@ -20,8 +20,10 @@ use crate::roles::state;
 
 /// Print a link that shows a file or a directory without a login
 ///
-/// The dashboard's port serves it. It shows the file or directory as it is at each visit, or as it was with --at, and nothing else. The page of a
-/// directory has your user name. A link works only while you may read that yourself, and cannot be printed again. Example: eggsctl share /lab/results --for 7d
+/// The link is served on the dashboard's port. It shows the file or directory as it is at each visit, or as
+/// it was with --at, and nothing else. The page of a directory shows your user name. A link works only while
+/// you yourself may read its target, and cannot be printed again. Example: eggsctl share /lab/results --for
+/// 7d
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub struct Share {
@@ -36,13 +38,14 @@ pub struct Share {
     lasts: Duration,
     #[command(flatten)]
     at: AtArg,
-    /// Also print a random password, without which the link shows nothing
+    /// Protect the link with a random password, and print the password
     #[arg(long)]
     password: bool,
-    /// A password that was typed after --password. Clap would take it for a subcommand.
+    /// Catches a password that was typed after --password, which clap would otherwise treat as a subcommand.
     #[arg(hide = true, value_name = "VALUE", value_parser = typed_password)]
     typed_password: Option<String>,
-    /// The address at which others reach the dashboard, or the URL of the port for links, as in https://files.example.org [default: that of a host of the registry]
+    /// The address at which others reach the dashboard, or the URL of the port for links, as in
+    /// https://files.example.org [default: that of a host of the registry]
     #[arg(long, value_name = "HOST:PORT", value_parser = address)]
     address: Option<String>,
     #[command(flatten)]
@@ -51,13 +54,13 @@ pub struct Share {
 
 #[derive(Debug, Subcommand)]
 enum ShareCommand {
-    /// List your links, and those in the directories whose admin you are
+    /// List your links, and the links in directories that you administer
     #[command(visible_alias = "list")]
     Ls {
         #[command(flatten)]
         json: JsonFlag,
     },
-    /// Revoke a link. Downloads that have begun end within ten seconds
+    /// Revoke a link. Downloads in progress end within ten seconds
     #[command(visible_aliases = ["remove", "revoke"])]
     Rm {
         /// The id, as `eggsctl share ls` prints it
@@ -150,7 +153,8 @@ impl Share {
     }
 }
 
-/// The address that a host advertises means more to others than the one that this client was given.
+/// Returns the dashboard address to put in a link. Prefers the address that a registry host advertises,
+/// because other users are more likely to reach it than the address that this client was given.
 async fn dashboard_address(client: &Client) -> Outcome<String> {
     let stores = client.cluster_map().await?.stores.into_iter();
     let registries = stores.filter(|store| store.kind() == pb::StoreKind::StoreShuckle);

@@ -21,9 +21,9 @@ use crate::output::{json_time, table, warn};
 
 /// Keep directories readable as they are now
 ///
-/// A snapshot is made at once and takes no space by itself, however large the directory is. Until it is removed,
-/// everything that was there is kept, also if it is deleted or replaced, whatever policies say. Read it by its name,
-/// under the path that the directory had then: eggsctl ls --at NAME PATH
+/// A snapshot is created instantly and takes no space by itself, however large the directory is. Until the
+/// snapshot is removed, everything in it is kept, even if it is deleted or replaced, regardless of policies.
+/// Read a snapshot by its name, under the path that the directory had at the time: eggsctl ls --at NAME PATH
 #[derive(Debug, Args)]
 pub struct Snapshot {
     #[command(subcommand)]
@@ -34,10 +34,10 @@ pub struct Snapshot {
 enum SnapshotCommand {
     /// Keep a directory as it is now, with everything below it
     Create(SnapshotCreate),
-    /// List snapshots, including those that policies make
+    /// List snapshots, including snapshots created by policies
     #[command(visible_alias = "list")]
     Ls(SnapshotList),
-    /// Remove a snapshot. What only this one kept is deleted permanently, and its space becomes free
+    /// Remove a snapshot. Data that only this snapshot kept is deleted permanently, and its space is freed
     #[command(visible_alias = "remove")]
     Rm(SnapshotRemove),
 }
@@ -49,16 +49,17 @@ struct SnapshotCreate {
     /// Remove the snapshot after this time, or on this date: 7d, 12h, 2027-06-30
     #[arg(long = "for", value_name = "TIME", value_parser = lifetime)]
     lasts: Option<Duration>,
-    /// For the time of --for, no login can remove the snapshot or purge what it has, not even an admin's. With --at NAME, this locks the
-    /// snapshot NAME that exists, or extends its lock
+    /// Lock the snapshot for the time of --for: no login can remove it or purge its contents, not even an
+    /// admin's. With --at NAME, this locks the existing snapshot NAME, or extends its lock
     #[arg(long, requires = "lasts")]
     locked: bool,
-    /// Lock it even for more than a year
+    /// Confirm a lock of more than a year
     #[arg(long, requires = "locked")]
     yes: bool,
     #[command(flatten)]
     json: JsonFlag,
-    /// A name for the snapshot. If it reads as a time, as monday does, the snapshot is read with --at snapshot:NAME
+    /// A name for the snapshot. If the name is also a valid time, such as monday, read the snapshot with --at
+    /// snapshot:NAME
     #[arg(value_name = "NAME")]
     name: String,
     /// The directory
@@ -70,14 +71,14 @@ struct SnapshotCreate {
 struct SnapshotList {
     #[command(flatten)]
     json: JsonFlag,
-    /// Only snapshots of directories that have or had this path
+    /// List only snapshots of directories that have or had this path
     #[arg(value_name = "PATH", value_parser = crate::args::path())]
     path: Option<ClusterPath>,
 }
 
 #[derive(Debug, Args)]
 struct SnapshotRemove {
-    /// Remove it even if it is locked. Needs the cluster secret
+    /// Remove the snapshot even if it is locked. Needs the cluster secret
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -97,7 +98,8 @@ struct SnapshotRemove {
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum DirectoryArg {
     Path(ClusterPath),
-    /// `inode 0x…`: the directory of a snapshot without a path was deleted. `None`: the number is the next argument.
+    /// `inode 0x…`, which is printed for a snapshot that has no path and whose directory was deleted. Holds
+    /// `None` if the number is in the next argument.
     Inode(Option<InodeId>),
 }
 
@@ -117,15 +119,15 @@ impl DirectoryArg {
 struct JsonSnapshot {
     name: String,
     inode: String,
-    /// The path of the directory when the snapshot was made; if a policy has made it, the present path, or
-    /// `inode 0x…` if the directory was deleted.
+    /// The path of the directory when the snapshot was created. For a snapshot created by a policy, this is
+    /// the current path, or `inode 0x…` if the directory was deleted.
     path: String,
-    /// The time for `--at`.
+    /// The instant of the snapshot, as `--at` accepts it.
     at_ns: u64,
     at: Option<String>,
-    /// Null if it stays until people remove it.
+    /// When the snapshot expires, or null if it stays until it is removed manually.
     until: Option<String>,
-    /// Null if it is not locked.
+    /// End of the snapshot's lock, or null if the snapshot is not locked.
     locked_until: Option<String>,
     made_by: String,
 }
@@ -175,7 +177,7 @@ impl SnapshotRemove {
     }
 }
 
-/// The value of `--for`.
+/// Parses the value of `--for`.
 fn lifetime(text: &str) -> Result<Duration, String> {
     match moment::typed_lifetime(text)? {
         lasts if lasts <= moment::AHEAD_MAX => Ok(lasts),
@@ -233,7 +235,7 @@ impl SnapshotList {
         let local = |time: Time| times::local(time, &zone);
         let rows = all.iter().map(|ListedSnapshot { snapshot, locked_until, .. }| {
             let until = snapshot.until.map_or_else(|| "-".to_owned(), local);
-            // Scripts rely on the columns, so the lock gets none of its own.
+            // Scripts rely on the columns, so the lock is shown in the UNTIL column instead of a new column.
             let until = match *locked_until {
                 None => until,
                 Some(_) if *locked_until == snapshot.until => format!("{until} (locked)"),

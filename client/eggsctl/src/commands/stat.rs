@@ -18,10 +18,11 @@ use crate::spans::{disk_message, json_piece, json_span, piece_line};
 
 /// Print everything about files and directories
 ///
-/// Prints inode, type and modification time; of directories also the parent, the shard and the policies; of files the size, the
-/// CRCs, and the spans with their blocks, each with its disk. A span with two blocks on one disk or in one failure
-/// domain is marked "crowded", or "exposed" if it would be lost with that domain. Symbolic links are not followed.
-/// A file that shares contents also has pieces: ranges of other files, of its own spans, or holes.
+/// Prints inode, type and modification time; for directories also the parent, the shard and the policies; for
+/// files the size, the CRCs, and the spans with their blocks, each with its disk. A span with two blocks on
+/// one disk or in one failure domain is marked "crowded", or "exposed" if it would be lost with that domain.
+/// Symbolic links are not followed. A file that shares contents also has pieces: ranges of other files, of
+/// its own spans, or holes.
 #[derive(Debug, Args)]
 pub struct Stat {
     #[command(flatten)]
@@ -33,7 +34,7 @@ pub struct Stat {
     paths: Vec<ClusterPath>,
 }
 
-/// Everything that is printed.
+/// Everything that `stat` prints about one path.
 #[derive(Debug)]
 struct Description {
     path: ClusterPath,
@@ -41,9 +42,9 @@ struct Description {
     details: Details,
     pieces: Vec<Piece>,
     object: ObjectVersion,
-    /// How long it is kept, if it is not there any more.
+    /// How long the file is retained, if it no longer exists.
     kept: Option<String>,
-    /// It is as it was at an instant.
+    /// Whether this describes the inode at a past instant (`--at`).
     is_past: bool,
 }
 
@@ -91,11 +92,11 @@ fn kept_message(kept: KeptUntil) -> String {
     }
 }
 
-/// Scripts rely on the order of the first four lines.
+/// Formats the description as `key=value` lines. Scripts rely on the order of the first four lines.
 fn text(found: &Description) -> String {
     let metadata = &found.metadata;
     let told = |attribute: String| known(metadata, attribute).unwrap_or_else(|| "unknown".to_owned());
-    // What the time of a directory was before its last change is not kept.
+    // The modification time that a directory had before its last change is not recorded.
     let mtime = if found.is_past && metadata.is_directory() && metadata.mtime.is_unset() {
         "unknown".to_owned()
     } else {
@@ -306,7 +307,7 @@ mod tests {
         ]
     }
 
-    /// One of the two disks is known.
+    /// Returns a disk map that contains only one of the two disks used by `spans`.
     fn disks() -> Disks {
         let disk = BlockServiceInfo {
             id: 1,

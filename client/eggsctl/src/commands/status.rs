@@ -1,4 +1,4 @@
-//! `status`: the health of the cluster, by the rules of the registry itself.
+//! `status`: prints the health of the cluster, evaluated with the same rules that the registry uses.
 
 use clap::Args;
 use eggs_client::Client;
@@ -23,11 +23,13 @@ use crate::tables::{self, collection_line, disk_table, host_table, more_old_poli
 pub struct Status {
     #[command(flatten)]
     json: JsonFlag,
-    /// Exit with 1 unless the cluster is healthy and every group has a leader and all of its replicas, none of them far
-    /// behind. In a healthy cluster no file depends on one host, unless the disks allow nothing better
+    /// Exit with 1 unless the cluster is healthy and every group has a leader and all of its replicas, none
+    /// of them far behind. In a healthy cluster no file depends on one host, unless the disks allow nothing
+    /// better
     #[arg(long)]
     check: bool,
-    /// Wait until that is so, indefinitely unless --timeout is given. It does not wait for exports and backups
+    /// Wait until --check would succeed, indefinitely unless --timeout is given. Does not wait for exports
+    /// and backups
     #[arg(long)]
     wait: bool,
 }
@@ -35,7 +37,8 @@ pub struct Status {
 impl Status {
     pub async fn run(self, context: &Context) -> Outcome {
         let client = context.client().await?;
-        // Scripts that ask about the health are refused, since such a user cannot know it.
+        // A user without a cluster role cannot see the cluster's health, so `--check` and `--wait` fail for
+        // that user instead of printing the granted directories.
         if client.is_limited() && !self.wait && !self.check {
             return self.print_own_part(context, client).await;
         }
@@ -121,7 +124,8 @@ fn text(status: &Report, map: &pb::ClusterMapReply, shuckle: &[String]) -> Strin
     lines.join("\n")
 }
 
-/// Who could get in, and who must change something before the cluster is closed.
+/// Summarizes who could access the cluster (users and invitations), and how many connections without a login
+/// must change before the cluster is closed.
 fn who(counts: &pb::AccessCounts) -> String {
     let pb::AccessCounts { users, invitations, plain_connections } = *counts;
     let users = count(users.into(), "user", "users");

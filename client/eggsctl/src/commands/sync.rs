@@ -1,4 +1,4 @@
-//! `sync`: makes a directory like another one by copying the differences.
+//! `sync`: makes a directory match another directory by copying the differences.
 
 mod follow;
 
@@ -19,49 +19,51 @@ use crate::failure::{Failure, Outcome};
 use crate::output::{Out, count, size};
 use crate::{copies, progress};
 
-/// How long the client of `--source-login` may take to tell its cluster that it has closed its files.
+/// Maximum time that the client of `--source-login` may take to notify its cluster that it has closed its
+/// files.
 const SOURCE_CLOSE_MAX: Duration = Duration::from_secs(5);
 
 /// Synchronize a directory with another one: copy what differs
 ///
-/// `eggs:/path` is a path in the cluster; s3://, az:// and gs:// begin those of buckets, whose credentials come from the
-/// environment; every other path is local. One of the two must be in the cluster. DST and
-/// the directories above it are made if they do not exist. If DST ends with `/`, SRC is copied into it under its own
-/// name. If a mount of the cluster leads from one of the two into the other, nothing is copied.
+/// `eggs:/path` is a path in the cluster; paths that begin with s3://, az:// or gs:// are in buckets, whose
+/// credentials come from the environment; every other path is local. SRC or DST must be in the cluster. DST
+/// and its parent directories are created if they do not exist. If DST ends with `/`, SRC is copied into it
+/// under its own name. If a mount of the cluster leads from one of the two into the other, nothing is copied.
 ///
-/// Files with the same size and modification time are not copied again. Within the cluster they must have the same
-/// checksum, too. Their permissions, owners, ACLs, extended attributes and the headers and tags of S3 are set if they
-/// differ. Extended attributes that only DST has stay, unless SRC is its own history.
-/// What is replaced or removed in the cluster can be restored.
+/// Files with the same size and modification time are not copied again. Within the cluster they must have the
+/// same checksum, too. Their permissions, owners, ACLs, extended attributes and S3 headers and tags are set
+/// if they differ. Extended attributes that only DST has are kept, unless SRC is DST's own history. Files
+/// that are replaced or removed in the cluster can be restored.
 ///
 /// A file in the cluster is also copied again if the cluster knows that it has lost data.
 ///
-/// If it is interrupted, run the same command again: files of 64 MiB or more continue where they stopped.
+/// If the sync is interrupted, run the same command again: files of 64 MiB or more resume where they stopped.
 ///
-/// With --source-login, SRC is in the cluster of that login, which is only read. With --follow, DST is kept like it, in
-/// rounds: each copies one instant, removes what SRC does not have, and ends with a snapshot `follow-…` of DST in place
-/// of the one before. That needs the role admin for DST. It waits while SRC is unreachable, missing or without files.
+/// With --source-login, SRC is in the cluster of that login, which is only read. With --follow, DST is kept
+/// in sync with SRC in rounds: each round copies one instant, removes what SRC does not have, and ends with a
+/// snapshot `follow-…` of DST that replaces the previous one. Following needs the role admin for DST. It
+/// waits while SRC is unreachable, missing or without files.
 #[derive(Debug, Args)]
 pub struct Sync {
-    /// Remove what SRC does not have, after everything was copied. Nothing is removed if a part of SRC could not be
-    /// read or copied, or if SRC is empty. Devices that only root can make do not count. A rollback or a follower
-    /// removes first if a quota has no room for both
+    /// Remove what SRC does not have, after everything was copied. Nothing is removed if a part of SRC could
+    /// not be read or copied, or if SRC is empty. Devices that only root can create do not count as failures.
+    /// A rollback or a follower removes first if a quota does not allow both the old and the new files
     #[arg(long)]
     delete: bool,
-    /// Compare checksums of files of the same size, not their modification times. If DST is in the cluster, also read
-    /// its files, and replace those that are damaged
+    /// Compare the checksums of files of the same size, not their modification times. If DST is in the
+    /// cluster, also read its files, and replace damaged files
     #[arg(short, long)]
     checksum: bool,
-    /// Neither copy nor remove what matches; can be repeated. A pattern with a `/` is for the path below SRC, others
-    /// are for names. One that ends with a `/` is for directories
+    /// Neither copy nor remove matching entries; can be repeated. A pattern with a `/` matches the path below
+    /// SRC, and other patterns match names. A pattern that ends with a `/` matches directories
     #[arg(long, value_name = "PATTERN")]
     exclude: Vec<SyncPattern>,
-    /// Copy names that match, even if --exclude matches them, too; can be repeated. Excluded directories are not
-    /// searched
+    /// Copy names that match, even if --exclude matches them, too; can be repeated. Excluded directories are
+    /// not searched
     #[arg(long, value_name = "PATTERN")]
     include: Vec<SyncPattern>,
-    /// Neither read nor change other file systems that are mounted below the local directory. The mountpoints of SRC
-    /// are copied as empty directories, and --delete keeps what DST has below them
+    /// Neither read nor change other file systems that are mounted below the local directory. The mountpoints
+    /// of SRC are copied as empty directories, and --delete keeps what DST has below them
     #[arg(short = 'x', long)]
     one_file_system: bool,
     /// Change nothing: print what would be copied (+ new, ~ changed) and removed (-)
@@ -73,13 +75,15 @@ pub struct Sync {
     /// Read SRC from another cluster, with the login in this file. The role reader is enough
     #[arg(long, value_name = "FILE")]
     source_login: Option<PathBuf>,
-    /// Keep DST, in this cluster, like SRC until interrupted. It implies --delete. With --json, each round prints one line
+    /// Keep DST, in this cluster, in sync with SRC until interrupted. Implies --delete. With --json, each
+    /// round prints one line
     #[arg(long, requires = "source_login", conflicts_with_all = ["checksum", "exclude", "include", "dry_run", "at"])]
     follow: bool,
-    /// With --follow: the time between looks at SRC [default: 10s]
+    /// The interval at which --follow checks SRC for changes [default: 10s]
     #[arg(long, value_name = "TIME", requires = "follow", value_parser = times::typed_duration)]
     every: Option<Duration>,
-    /// With --follow: begin without asking, even if DST has other files, was changed, or is a copy from another cluster
+    /// Start --follow without asking, even if DST has other files, was changed, or is a copy from another
+    /// cluster
     #[arg(short, long, requires = "follow")]
     yes: bool,
     #[command(flatten)]
@@ -91,7 +95,7 @@ pub struct Sync {
     /// Directory to copy. A path in the cluster can be a pattern with a single match
     #[arg(value_name = "SRC")]
     source: OsString,
-    /// Directory to make like it
+    /// Directory to update so that it matches SRC
     #[arg(value_name = "DST")]
     destination: OsString,
 }
@@ -110,9 +114,9 @@ struct JsonReport {
     copied_files: u64,
     copied_bytes: u64,
     same_files: u64,
-    /// Files of which only permissions, owners or extended attributes were set.
+    /// Number of files for which only permissions, owners or extended attributes were set.
     changed_attributes: u64,
-    /// Files, and whole directories.
+    /// Number of removed entries. A whole directory counts as one.
     removed: u64,
 }
 
@@ -153,7 +157,7 @@ impl Sync {
         outcome
     }
 
-    /// `reader` reads a source in a cluster.
+    /// Runs a single sync. If the source is in a cluster, `reader` is the client that reads it.
     async fn once(
         &self,
         context: &Context,
@@ -212,7 +216,8 @@ impl Sync {
         result.map_err(Failure::from).and(reported)
     }
 
-    /// `None`: this end is not a bucket. A destination that ends with `/` gets the name of its `source`.
+    /// Opens the bucket that `typed` names, or returns `None` if `typed` is not a bucket address. If a
+    /// destination ends with `/`, the name of `source` is appended to it.
     fn bucket(&self, typed: &OsStr, source: Option<&Location>) -> Outcome<Option<Bucket>> {
         let mut text = typed.as_bytes().to_vec();
         if text.starts_with(b"eggs:") || !Address::is_meant(&text) {
@@ -245,7 +250,8 @@ impl Sync {
     }
 }
 
-/// The source that a pattern stands for. Several are refused, because the destination becomes like one directory.
+/// Expands a pattern in the source. Fails if several paths match, because the destination can mirror only one
+/// directory.
 async fn expand(source: Location, view: &View) -> Outcome<Location> {
     let Location::Cluster(path) = &source else { return Ok(source) };
     match &glob::expand(view, std::slice::from_ref(path)).await?[..] {

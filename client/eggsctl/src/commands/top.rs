@@ -1,4 +1,4 @@
-//! `top`: who keeps the cluster busy right now.
+//! `top`: shows which hosts, users and clients currently generate load.
 
 use std::io::{IsTerminal as _, stdout};
 use std::time::Duration;
@@ -15,23 +15,25 @@ use crate::failure::Outcome;
 use crate::output::{extend, json_time, size, table};
 
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
-/// The lines of a terminal that are not for hosts, users and clients: time, header, total and cursor.
+/// Number of terminal lines that are not available for hosts, users and clients: time, header, total and
+/// cursor.
 const OTHER_LINES: usize = 4;
 
 /// Show requests, bytes and latency right now, by host, user and mount
 ///
-/// Mounts, users of S3 and commands of eggsctl report every two seconds what they have asked of the cluster, and commands also when they
-/// end. METADATA counts requests to shards and
-/// coordinator, and BLOCKS those to disks; each has its mean latency. Bytes include parity. Hosts are those that the clients run on.
+/// Mounts, S3 users and eggsctl commands report their requests every two seconds, and commands also report
+/// when they end. METADATA counts requests to the shards and the coordinator, and BLOCKS counts requests to
+/// disks; each is shown with its mean latency. Bytes include parity. The hosts shown are the hosts that the
+/// clients run on.
 ///
-/// It does not see what a cache answers, the janitor, clients of 0.2.0 and before, and programs that
-/// do not call `report_activity`. A closed cluster shows this only to admins.
+/// The numbers do not include cache hits, the janitor, clients of 0.2.0 and before, and programs that do not
+/// call `report_activity`. A closed cluster shows them only to admins.
 #[derive(Debug, Args)]
 pub struct Top {
-    /// Print one sample and end
+    /// Print one sample and exit
     #[arg(long)]
     once: bool,
-    /// The time between samples. A terminal shows the last one, and a pipe gets all
+    /// The time between samples. A terminal shows only the latest sample, and a pipe gets all samples
     #[arg(long, value_name = "TIME", default_value = "2s", value_parser = times::typed_duration)]
     interval: Duration,
     /// Print one JSON document for each sample
@@ -66,7 +68,7 @@ impl Top {
     }
 }
 
-/// `mount` or `program`, and its name.
+/// Returns the kind of a client, `mount` or `program`, and its name.
 fn kind_and_name(client: &Activity) -> (&'static str, &str) {
     match &client.program {
         Program::Mount(mountpoint) => ("mount", mountpoint),
@@ -75,7 +77,7 @@ fn kind_and_name(client: &Activity) -> (&'static str, &str) {
     }
 }
 
-/// `most`: the number of hosts, of users and of clients that are shown.
+/// Formats one sample as a table. `most` is the maximum number of hosts, of users and of clients to show.
 fn text(top: &eggs_report::Top, now: Time, most: usize) -> String {
     let row = |kind: &str, name: &str, load: &Load| {
         let latency = |mean: Option<Duration>| {

@@ -1,4 +1,4 @@
-//! `touch`: sets modification times, and makes empty files.
+//! `touch`: sets modification times, and creates empty files.
 
 use std::time::SystemTime;
 

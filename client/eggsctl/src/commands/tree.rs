@@ -1,4 +1,4 @@
-//! `tree`: directories and what is in them, drawn.
+//! `tree`: draws directories and their contents.
 
 use clap::Args;
 use eggs_client::Entry;
@@ -10,16 +10,16 @@ use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::{Out, count, size};
 
-/// Draw directories and what is in them
+/// Draw directories and their contents
 ///
-/// `eggsctl ls -R --json` has the same for programs.
+/// `eggsctl ls -R --json` prints the same information for programs.
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub struct Tree {
     /// Draw only directories
     #[arg(short, long)]
     directories: bool,
-    /// Draw only what is at most this far below PATH
+    /// Descend at most this many levels below PATH
     #[arg(short = 'L', long = "level", value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     level: Option<u32>,
     /// Print the size of each file

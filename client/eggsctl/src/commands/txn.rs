@@ -1,4 +1,4 @@
-//! `txn`: the coordinator's transactions.
+//! `txn`: lists the coordinator's transactions.
 
 use clap::{Args, Subcommand};
 use eggs_proto::{Time, TransactionId};
@@ -24,7 +24,7 @@ enum TxnCommand {
     List {
         #[command(flatten)]
         json: JsonFlag,
-        /// Also those that have finished and are still remembered
+        /// Include finished transactions that the coordinator still remembers
         #[arg(short, long)]
         all: bool,
     },

@@ -1,4 +1,4 @@
-//! `umount`: ends mounts.
+//! `umount`: unmounts mounts.
 
 use std::path::PathBuf;
 
@@ -11,15 +11,16 @@ use crate::failure::{Failure, Outcome};
 
 /// Unmount what `eggsctl mount` has mounted
 ///
-/// Returns when all written data is stored, and fails if some could not be. fusermount3 -u does not wait for that, and
-/// umount(8) waits only if it finds this program as /sbin/umount.fuse.eggsfs. Bind mounts, and copies of the mount in other mount namespaces,
-/// go on working until they are unmounted, too.
+/// Returns when all written data is stored, and fails if some could not be. fusermount3 -u does not wait for
+/// that, and umount(8) waits only if it finds this program as /sbin/umount.fuse.eggsfs. Bind mounts, and
+/// copies of the mount in other mount namespaces, keep working until they are unmounted, too.
 #[derive(Debug, Args)]
 pub struct Umount {
-    /// Unmount even if programs use it. They may continue for a while, but others no longer find the mount
+    /// Unmount even if programs are using the mount. They may continue for a while, but other programs no
+    /// longer find the mount
     #[arg(short, long)]
     lazy: bool,
-    /// As --lazy if programs use it. Otherwise it still waits until everything is stored
+    /// Act like --lazy if programs are using the mount. Otherwise still wait until everything is stored
     #[arg(short, long)]
     force: bool,
     /// The mountpoints to unmount

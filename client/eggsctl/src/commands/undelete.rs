@@ -17,26 +17,29 @@ use crate::progress;
 
 /// Restore what was deleted
 ///
-/// Without --at, this undoes the latest deletion of the name. History does not change: it still shows when the name
-/// was missing. If the name is taken, the command refuses: choose another name with --to, or delete what has the name
-/// now with --replace.
+/// Without --at, this undoes the latest deletion of the name. History does not change: it still shows when
+/// the name was missing. If the name is taken, the command fails: choose another name with --to, or delete
+/// the entry that has the name now with --replace.
 ///
-/// A directory is restored empty, with its deleted entries. With -r its contents are restored as they were before the
-/// `rm -r` that removed it. (If it was removed in another way, the last deletions in it that follow one another within a
-/// minute, up to its own, count as one removal.)
+/// A directory is restored empty, with its deleted entries. With -r its contents are restored as they were
+/// before the `rm -r` that removed it. (If it was removed in another way, the last deletions in it that
+/// follow one another within a minute, up to its own deletion, count as one removal.)
 ///
-/// With -r and --at, everything is restored that was in a directory at that time and was deleted since, whatever names
-/// it had meanwhile, even if the directory still exists. What was moved out of the directory stays where it is, and is
-/// reported. With --copy, it is copied back to its old place. Newer files and changed permissions stay, too:
-/// `eggsctl sync --at TIME --delete eggs:/PATH eggs:/PATH` makes a directory exactly as it was.
+/// With -r and --at, everything is restored that was in a directory at that time and was deleted since,
+/// whatever names it had meanwhile, even if the directory still exists. Entries that were moved out of the
+/// directory stay where they are, and are reported. With --copy, they are copied back to their old places.
+/// Newer files and changed permissions stay, too: `eggsctl sync --at TIME --delete eggs:/PATH eggs:/PATH`
+/// makes a directory exactly as it was.
 ///
-/// `eggsctl ls --dead --deleted` lists what can be restored in a directory, and `eggsctl log` the versions of one name.
+/// `eggsctl ls --dead --deleted` lists what can be restored in a directory, and `eggsctl log` lists the
+/// versions of one name.
 #[derive(Debug, Args)]
 #[command(after_help = format!("Times are {}.", times::FORMS))]
 pub struct Undelete {
     #[command(flatten)]
     at: AtArg,
-    /// Restore it under exactly this name. Under the policy versioning, a file without hard links is copied there
+    /// Restore under exactly this name. Under the policy versioning, a file without hard links is copied
+    /// there
     #[arg(long, value_name = "NEWPATH", value_parser = crate::args::path())]
     to: Option<ClusterPath>,
     /// Restore the directory with this inode to PATH, wherever it was deleted
@@ -45,19 +48,19 @@ pub struct Undelete {
     /// Restore the contents of a directory, too
     #[arg(short, long, visible_short_alias = 'R')]
     recursive: bool,
-    /// Delete what has a name that is needed
+    /// Delete existing entries that occupy the names to restore
     #[arg(long)]
     replace: bool,
-    /// With --at: copy what was moved away back to its old place
+    /// Copy entries that were moved away back to their old places; needs --at
     #[arg(long, requires = "at")]
     copy: bool,
-    /// Change nothing: print what would be restored (+), what would be deleted for it (-), and why the rest would not
-    /// be restored
+    /// Change nothing: print what would be restored (+), what would be deleted for it (-), and why the rest
+    /// would not be restored
     #[arg(short = 'n', long, conflicts_with = "json")]
     dry_run: bool,
     #[command(flatten)]
     json: JsonFlag,
-    /// What was deleted
+    /// The deleted path
     #[arg(value_name = "PATH", value_parser = crate::args::path())]
     path: ClusterPath,
 }
@@ -70,11 +73,12 @@ struct JsonReport {
     directories: u64,
     files: u64,
     refused: u64,
-    /// Entries that were moved away, and stay there.
+    /// Number of entries that were moved away, and stay in their new place.
     elsewhere: u64,
-    /// Entries that were moved away, and were copied back.
+    /// Number of entries that were moved away, and were copied back.
     copied: u64,
-    /// With -r: the instant of the tree that came back, or the time at which its removal began.
+    /// The instant as of which the tree was restored, or the time at which its removal began. Present only
+    /// with -r.
     #[serde(flatten)]
     contents: Option<JsonContents>,
 }

@@ -1,7 +1,7 @@
-//! `up`: a whole cluster in this process, or with `--detach` in a process of its own.
+//! `up`: runs a whole cluster in this process, or with `--detach` in a background process.
 //!
-//! Nothing is written to the data directory before the cluster has opened it. So a directory that is in use, or has
-//! other files or a newer format, is refused unchanged.
+//! Nothing is written to the data directory before the cluster has opened it. A directory that is in use, or
+//! has other files or a newer format, is therefore rejected without being changed.
 
 use std::io::Write as _;
 use std::net::SocketAddr;
@@ -29,34 +29,38 @@ use crate::global::{DEFAULT_DATA, data_directory};
 use crate::logs;
 use crate::start_notes::Note;
 
-/// How often a start says how many shards are left to check.
+/// Interval at which startup reports how many shards are left to check.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Start a whole cluster in one process
 ///
-/// It has a registry, 256 metadata shards, a coordinator and disks, with the same wire protocol and disk formats as
-/// separate services. With --replicas 3 it has three hosts. It runs until Ctrl-C, SIGTERM or `eggsctl down`, and the
-/// data survives restarts.
+/// The cluster has a registry, 256 metadata shards, a coordinator and disks, with the same wire protocol and
+/// disk formats as separate services. With --replicas 3 it has three hosts. It runs until Ctrl-C, SIGTERM or
+/// `eggsctl down`, and the data survives restarts.
 ///
-/// Give it real disks with --disk. It remembers them, and keeps backups of the metadata on them for `eggsctl restore`.
+/// Give it real disks with --disk. It remembers them, and keeps backups of the metadata on them for
+/// `eggsctl restore`.
 ///
-/// Else its disks are the directories disks/00, disks/01, … in the data directory. If such a directory is missing, its disk is lost.
-/// The cluster creates a new disk there at its next start only if the old one was drained or removed and is empty (`eggsctl
-/// disk ls`), or is off the list (`eggsctl disk forget`).
+/// Otherwise its disks are the directories disks/00, disks/01, … in the data directory. If such a directory
+/// is missing, its disk is lost. The cluster creates a new disk there at its next start only if the old one
+/// was drained or removed and is empty (`eggsctl disk ls`), or is no longer listed (`eggsctl disk forget`).
 #[derive(Debug, Args)]
 pub struct Up {
     #[arg(long, env = "EGGS_DATA", value_name = "DIR", help = format!("Data directory, created if missing [default: {}]", DEFAULT_DATA), value_parser = PathBufValueParser::new().try_map(eggs_daemon::args::folder))]
     data: Option<PathBuf>,
 
-    /// Address and port to listen on; port 0 picks a free one. Once other hosts have joined, this and --advertise are remembered
+    /// Address and port to listen on; port 0 picks a free one. Once other hosts have joined, this and
+    /// --advertise are remembered
     #[arg(long, env = "EGGS_LISTEN", value_name = "ADDR:PORT", default_value = "127.0.0.1:5000", value_parser = eggs_daemon::args::listen_address)]
     listen: SocketAddr,
 
-    /// The name or address at which others reach it, with the port if that is another one there. Needed with --listen 0.0.0.0
+    /// The name or address at which others reach the cluster, with the port if it differs from the listening
+    /// port. Needed with --listen 0.0.0.0
     #[arg(long, env = "EGGS_ADVERTISE", value_name = "HOST[:PORT]", value_parser = advertised)]
     advertise: Option<(String, Option<u16>)>,
 
-    /// Make a new cluster answer only those with a login. Without this, one that listens beyond loopback answers everybody
+    /// Make a new cluster require a login. Without this, a cluster that listens beyond loopback is open to
+    /// everyone
     #[arg(long)]
     closed: bool,
 
@@ -64,18 +68,20 @@ pub struct Up {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=100))]
     disks: Option<u16>,
 
-    /// A disk: an empty directory, as in /mnt/a or /mnt/a:HDD, or the new path of one that has moved. Can be repeated, and is
-    /// remembered. Or a bucket beside the disks, as in s3://bucket/prefix:CLOUD: give that at every start, with its credentials in
-    /// the environment
+    /// A disk: an empty directory, as in /mnt/a or /mnt/a:HDD, or the new path of one that has moved. Can be
+    /// repeated, and is remembered. Or a bucket beside the disks, as in s3://bucket/prefix:CLOUD: give that
+    /// at every start, with its credentials in the environment
     #[arg(long, value_name = "PATH[:CLASS]", value_parser = disk, num_args = 1..)]
     disk: Vec<Disk>,
 
-    /// The id of a disk of --disk that is permanently lost, so that a new one is made in its empty directory. Can be repeated
+    /// The id of a permanently lost disk of --disk, so that a new disk is created in its empty directory. Can
+    /// be repeated
     #[arg(long, value_name = "ID")]
     replaced: Vec<BlockServiceId>,
 
-    /// Replicas of all metadata, each on a host of its own within this process: 1, 3 or 5 [default: 1 in a new
-    /// directory, else those it has]. The hosts listen on the port of --listen and the following ones
+    /// Replicas of all metadata, each on a host of its own within this process: 1, 3 or 5
+    /// [default: 1 in a new directory, else those it has]. The hosts listen on the port of --listen and the
+    /// following ones
     #[arg(long, value_name = "N", value_parser = crate::args::replicas)]
     replicas: Option<u32>,
 
@@ -83,7 +89,8 @@ pub struct Up {
     #[arg(short, long)]
     detach: bool,
 
-    /// Let leaders answer reads without asking the other replicas, which is safe while clocks run evenly
+    /// Let leaders serve reads without contacting the other replicas, which is safe as long as clocks run at
+    /// the same rate
     #[arg(long)]
     read_lease: bool,
 
@@ -91,8 +98,8 @@ pub struct Up {
     #[arg(long)]
     no_janitor: bool,
 
-    /// A TOML file with more options, such as `disk = ["/mnt/a", "/mnt/b"]`. Variables such as EGGS_UP_DISK override it, and the
-    /// command line overrides both
+    /// A TOML file with more options, such as `disk = ["/mnt/a", "/mnt/b"]`. Variables such as EGGS_UP_DISK
+    /// override it, and the command line overrides both
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
 
@@ -105,7 +112,7 @@ pub struct Up {
     #[command(flatten)]
     certificate: eggs_dashboard::DashboardArgs,
 
-    /// Also serve S3, on this address and port; `eggsctl s3 key add` makes access keys
+    /// Serve S3 too, on this address and port; `eggsctl s3 key add` creates access keys
     #[arg(long, value_name = "ADDR:PORT", num_args = 0..=1, default_missing_value = eggs_s3::args::DEFAULT_LISTEN, value_parser = eggs_daemon::args::listen_address, help_heading = "S3")]
     s3: Option<SocketAddr>,
 
@@ -115,16 +122,16 @@ pub struct Up {
     #[command(flatten, next_help_heading = "Janitor (repairs, checks, cleans up)")]
     janitor: JanitorSettings,
 
-    /// The background process of --detach
+    /// Marks the background process that --detach starts
     #[arg(long, hide = true, conflicts_with = "detach")]
     background: bool,
 
-    /// No flag, variable or file has given `--listen`.
+    /// Whether `--listen` has its default value because no flag, variable or file has set it.
     #[arg(skip)]
     has_default_listen: bool,
 }
 
-/// One `--disk`.
+/// One value of `--disk`.
 #[derive(Debug, Clone)]
 enum Disk {
     Folder(DiskPath),
@@ -132,17 +139,19 @@ enum Disk {
 }
 
 impl Up {
-    /// Whether people have started this process. The one in the background gets all settings as flags.
+    /// Returns whether the user started this process. False in the background process, which gets all
+    /// settings as flags.
     pub fn is_typed(&self) -> bool {
         !self.background
     }
 
-    /// Learns which of its values are only defaults.
+    /// Records whether `--listen` was left at its default.
     pub fn note_defaults(&mut self, given: &ArgMatches) {
         self.has_default_listen = given.value_source("listen") == Some(ValueSource::DefaultValue);
     }
 
-    /// A cluster that other hosts have joined keeps its address, unless another one is given.
+    /// Restores the remembered addresses of a cluster that other hosts have joined, unless another address
+    /// was given.
     fn keep_address(&mut self, data: &Path) -> Outcome {
         let grown = Grown::read(data).map_err(|error| Failure::refused("", error))?;
         if let Some(grown) = grown.filter(|_| self.has_default_listen) {
@@ -152,8 +161,9 @@ impl Up {
         Ok(())
     }
 
-    /// Records that other machines can reach this start, or warns if they could reach only an earlier one. A start only warns,
-    /// so that it never opens the port unasked.
+    /// Records the listen options if other machines can reach this start, or warns if they could reach only
+    /// an earlier start. The earlier options are not reused, so that a start never opens the port without
+    /// being asked to.
     fn note_listen(&self, data: &Path) {
         if !self.listen.ip().is_loopback() {
             let advertise = self.typed_advertise().map(|address| format!(" --advertise {address}"));
@@ -167,7 +177,8 @@ impl Up {
         }
     }
 
-    /// The services reach each other at the advertised address, so a start would wait in vain at one that the machine has lost.
+    /// Warns if this machine does not have the advertised address. The services reach each other at that
+    /// address, so the start would wait in vain.
     fn warn_of_foreign_address(&self) {
         let Some((host, _)) = &self.advertise else { return };
         if eggs_daemon::is_foreign_address(&format!("{host}:{}", self.listen.port())) {
@@ -191,8 +202,8 @@ impl Up {
             return self.detached(context, &data, stop).await;
         }
         if self.background {
-            // A session of its own protects the process from signals of the terminal and its end. This fails only if it
-            // leads a session already.
+            // A new session protects the process from the terminal's signals and hangup. This fails only if
+            // the process already leads a session.
             let _ = rustix::process::setsid();
         }
         self.warn_of_foreign_address();
@@ -206,7 +217,7 @@ impl Up {
         let endpoint = gateway.as_ref().map(|gateway| gateway.endpoint(host));
         let mut cluster = tokio::select! {
             cluster = self.start(&data, endpoint.clone()) => cluster?,
-            // It ends as in a crash. Nothing has been acknowledged yet.
+            // Abandon the start, as in a crash. This is safe because nothing has been acknowledged yet.
             () = stop.cancelled() => return Err(interrupted(&data)),
         };
         let log = data.join("log/eggsctl.log");
@@ -247,7 +258,7 @@ impl Up {
         let usual = usual_cluster(context.global.shuckle(), cluster.address(), self.advertise.as_ref());
         let text = ready(seconds, (&data, &log), (cluster.address(), s3), &usual, &hosts, state);
         let out = &context.out;
-        // A running cluster must not stop because the reader of its output has ended.
+        // Ignore write errors: a running cluster must not stop because the reader of its output has exited.
         let _ = out.line(text).and_then(|()| out.flush());
         if self.background {
             logs::leave_terminal(&log).about(log.display())?;
@@ -299,7 +310,7 @@ impl Up {
         let mut cluster =
             Cluster::start_with(config, more).await.map_err(|error| Failure::refused("", error))?;
         if self.closed && cluster.is_open() {
-            // The hosts may not have heard yet that it is closed.
+            // The hosts may not have learned yet that the cluster is closed.
             await_checks(&mut cluster).await?;
         }
         if self.closed && cluster.is_open() {
@@ -310,13 +321,13 @@ impl Up {
         Ok(cluster)
     }
 
-    /// Runs this program again in the background and waits until it says that it is ready.
+    /// Runs this program again in the background, and waits until that process reports that it is ready.
     async fn detached(&self, context: &Context, data: &Path, stop: CancellationToken) -> Outcome {
         const CHILD: &str = "background process";
         let mut child = self.spawn(context, data).about(CHILD)?;
         let mut said = Vec::new();
         if let Some(stdout) = &mut child.stdout {
-            // This ends when the child closes its standard output, because it is ready or has ended.
+            // The read ends when the child closes its standard output, because it is ready or has exited.
             let Some(read) = stop.run_until_cancelled(stdout.read_to_end(&mut said)).await else {
                 eggs_mount::terminate(&child);
                 let _ = child.wait().await;
@@ -366,13 +377,14 @@ impl Up {
         command.args(self.certificate.to_flags()?);
         command.args(self.janitor.to_flags()).args(self.no_janitor.then_some("--no-janitor"));
         command.args((0..context.global.verbose).map(|_| "-v"));
-        // A working directory would keep a file system from being unmounted.
+        // An inherited working directory would keep its file system from being unmounted.
         command.current_dir("/").env(PROGRAM, program());
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::inherit()).spawn()
     }
 }
 
-/// Waits until all shards serve, and says how many are left. The cluster answers requests meanwhile.
+/// Waits until all shards are checked and serving, and periodically prints how many are left. The cluster
+/// handles requests meanwhile.
 async fn await_checks(cluster: &mut Cluster) -> Outcome {
     if cluster.unchecked() > 0 {
         // The checks may take longer than systemd waits for a start.
@@ -410,8 +422,8 @@ fn warn_of_disks(cluster: &Cluster) {
     }
 }
 
-/// Records that this start serves S3, or warns if only an earlier one did. The address alone must not start a gateway, which would lack its
-/// certificate and its other settings.
+/// Records that this start serves S3, or warns if only an earlier start did. The recorded address alone must
+/// not start a gateway, which would lack its certificate and its other settings.
 fn note_s3(data: &Path, s3: Option<(SocketAddr, String)>) {
     if let Some((typed, endpoint)) = s3 {
         Note::S3.write(data, &[&typed.to_string(), &endpoint]);
@@ -435,16 +447,17 @@ fn interrupted(data: &Path) -> Failure {
     Failure::refused(data.display(), "interrupted before the cluster was ready")
 }
 
-/// Tells the background process how people call this program.
+/// Environment variable that passes the program name, as the user typed it, to the background process.
 const PROGRAM: &str = "EGGSCTL_PROGRAM";
 
-/// The program as it was typed: `eggsctl`, or a path such as `target/release/eggsctl`.
+/// Returns the program name as it was typed: `eggsctl`, or a path such as `target/release/eggsctl`.
 fn program() -> String {
     let typed = || std::env::args().next().filter(|name| name.contains('/'));
     std::env::var(PROGRAM).ok().or_else(typed).unwrap_or_else(|| "eggsctl".to_owned())
 }
 
-/// Where commands look for a cluster by themselves. A login may know this one by several names, which all become its local address.
+/// Returns the addresses that commands use by default. A login may know this cluster by several names, which
+/// are all replaced by its local address.
 fn usual_cluster(
     known: Vec<String>,
     address: SocketAddr,
@@ -457,7 +470,7 @@ fn usual_cluster(
     if is_this_one { vec![here] } else { known }
 }
 
-/// What decides which lines [`ready`] has.
+/// Flags that select the lines that [`ready`] prints.
 #[derive(Debug, Clone, Copy, Default)]
 struct State {
     is_new: bool,
@@ -465,7 +478,8 @@ struct State {
     is_background: bool,
 }
 
-/// What people need to know once the cluster is up. `usual`: where commands look for a cluster by themselves.
+/// Formats the message that is printed once the cluster is up. `usual` lists the addresses that commands use
+/// by default.
 fn ready(
     seconds: f64,
     (data, log): (&Path, &Path),
@@ -485,7 +499,8 @@ fn ready(
         );
         (format!(" --shuckle {here}"), commands)
     };
-    // People may expect a cluster here whose directory is lost or not mounted.
+    // Point out that the cluster is new: the user may expect an existing cluster whose directory is lost or
+    // not mounted.
     let new = if is_new {
         format!(
             "new        and empty, since that directory had no cluster. `{program} restore` brings a lost one back from its disks\n  "
@@ -523,7 +538,7 @@ fn ready(
     )
 }
 
-/// An address that a program on this host can connect to.
+/// Returns an address that a program on this host can connect to, replacing a wildcard address with loopback.
 fn reachable(address: SocketAddr) -> SocketAddr {
     match address {
         SocketAddr::V4(v4) if v4.ip().is_unspecified() => ([127, 0, 0, 1], v4.port()).into(),

@@ -1,4 +1,4 @@
-//! `user`: the people and programs that a closed cluster lets in.
+//! `user`: manages the people and programs that may access a closed cluster.
 
 use std::io::IsTerminal as _;
 use std::time::Duration;
@@ -17,8 +17,8 @@ use crate::roles::TypedRole;
 
 /// Manage the users of a closed cluster
 ///
-/// A user is a person, or a program that needs a login of its own. Logins work in open clusters, too, so they can be given out before
-/// `eggsctl close`.
+/// A user is a person, or a program that needs a login of its own. Logins work in open clusters, too, so they
+/// can be given out before `eggsctl close`.
 #[derive(Debug, Args)]
 #[command(visible_alias = "users")]
 pub struct User {
@@ -30,10 +30,12 @@ pub struct User {
 enum UserCommand {
     /// Add a user, and print the login: one line, which gives access to anyone who has it
     ///
-    /// People type `eggsctl login` and paste the line. For a program, write it into a file that only the program can read, and name the
-    /// file in EGGS_LOGIN_FILE. The line cannot be printed again. Example: eggsctl user add ann --role writer
+    /// People type `eggsctl login` and paste the line. For a program, write it into a file that only the
+    /// program can read, and name the file in EGGS_LOGIN_FILE. The line cannot be printed again. Example:
+    /// eggsctl user add ann --role writer
     Add(UserAdd),
-    /// Remove a user with its grants and access keys: the login ends, and programs that use it are refused within seconds
+    /// Remove a user with its grants and access keys: the login is revoked, and programs that use it are
+    /// rejected within seconds
     #[command(visible_alias = "remove")]
     Rm {
         /// The name, as `eggsctl user ls` prints it
@@ -42,10 +44,11 @@ enum UserCommand {
         #[command(flatten)]
         secret: SecretArgs,
     },
-    /// Print a new login for a user, in place of one that was lost or has leaked. The role and grants stay
+    /// Print a new login for a user, to replace a login that was lost or has leaked. The role and grants stay
     ///
-    /// The old login ends within seconds, with the links and access keys that the user has made. Keys that others have made for the user
-    /// stay. `eggsctl user set` extends a login without replacing it. Example: eggsctl user renew ann
+    /// The old login is revoked within seconds, with the links and access keys that the user has created.
+    /// Keys that others have created for the user stay valid. `eggsctl user set` extends a login without
+    /// replacing it. Example: eggsctl user renew ann
     Renew {
         /// The name, as `eggsctl user ls` prints it
         #[arg(value_name = "NAME")]
@@ -56,12 +59,13 @@ enum UserCommand {
         #[command(flatten)]
         secret: SecretArgs,
     },
-    /// Give a user another role: the login stays valid, and programs that use it have the new role within seconds
+    /// Give a user another role: the login stays valid, and programs that use it have the new role within
+    /// seconds
     Role {
         /// The name, as `eggsctl user ls` prints it
         #[arg(value_name = "NAME")]
         name: String,
-        /// What the user may do from now on
+        /// The user's new role
         #[arg(value_name = "ROLE", value_enum)]
         role: TypedRole,
         #[command(flatten)]
@@ -69,7 +73,7 @@ enum UserCommand {
     },
     /// Set the uid and gid of a user, or when it expires. The login stays valid
     ///
-    /// A user that has expired is let in again. Example: eggsctl user set ann --expires 90d
+    /// Extending an expired user restores its access. Example: eggsctl user set ann --expires 90d
     Set(UserSet),
     /// List users with their roles and their last use
     #[command(visible_alias = "list")]
@@ -81,10 +85,10 @@ struct UserAdd {
     /// A name that no other user has: letters, digits and . _ - @
     #[arg(value_name = "NAME")]
     name: String,
-    /// What the user may do
+    /// The user's role
     #[arg(long, value_name = "ROLE", value_enum, required_unless_present = "gateway")]
     role: Option<TypedRole>,
-    /// The login is for `eggs-s3`, which can act as every user that has an access key
+    /// Create a login for `eggs-s3`, which can act as every user that has an access key
     #[arg(long, conflicts_with = "role")]
     gateway: bool,
     #[command(flatten)]
@@ -101,7 +105,7 @@ struct UserSet {
     name: String,
     #[command(flatten)]
     settings: Settings,
-    /// Take the uid and gid away
+    /// Remove the user's uid and gid
     #[arg(long, conflicts_with = "uid")]
     no_owner: bool,
     #[command(flatten)]
@@ -110,13 +114,13 @@ struct UserSet {
 
 #[derive(Debug, Args)]
 struct Settings {
-    /// The owner of the files that the user makes
+    /// The owner of the files that the user creates
     #[arg(long, value_name = "NUMBER", requires = "gid")]
     uid: Option<u32>,
-    /// Their group
+    /// The group of the files that the user creates
     #[arg(long, value_name = "NUMBER", requires = "uid")]
     gid: Option<u32>,
-    /// When the login, access keys and links of the user end: 90d (from now), 2027-06-30, or `never`
+    /// When the login, access keys and links of the user expire: 90d (from now), 2027-06-30, or `never`
     #[arg(long, value_name = "DURATION", value_parser = lifetime)]
     expires: Option<Lifetime>,
 }
@@ -219,7 +223,7 @@ impl UserAdd {
     }
 }
 
-/// `taker` is the command that takes the line.
+/// Prints the login line. `taker` names the command that accepts the line, for the hint shown on a terminal.
 fn print_login(context: &Context, login: &Login, name: &str, taker: &str) -> Outcome {
     context.out.line(login.to_line())?;
     context.out.flush()?;

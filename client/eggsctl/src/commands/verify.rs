@@ -1,4 +1,5 @@
-//! `verify`: reads every block of files, with parity, and reports everything that is not as it was written.
+//! `verify`: reads every block of files, including parity, and reports everything that differs from what was
+//! written.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,17 +18,18 @@ use crate::failure::{Failure, Outcome};
 use crate::output::{count, extend, json_time, size, with_path};
 use crate::spans::{disk_message, json_block};
 
-/// The most findings and refusals in the JSON document; all are counted.
+/// Maximum number of findings, and of unverified paths, that the JSON document lists. The totals count all of
+/// them.
 const FINDINGS_MAX: usize = 10_000;
 
 /// Read and check every block of files
 ///
-/// Reads all blocks of every file, with those of parity, and checks the CRCs of cells, blocks, spans and the file, and
-/// that the parity fits the data. Damage is printed, and reported to the registry so that it is repaired. A file stays
-/// readable while enough of its blocks are right; otherwise it is called "lost".
+/// Reads all blocks of every file, including parity blocks, and checks the CRCs of cells, blocks, spans and
+/// the file, and that the parity matches the data. Damage is printed, and reported to the registry so that it
+/// is repaired. A file stays readable while enough of its blocks are intact; otherwise it is called "lost".
 ///
-/// Prints every bad block of a file that is named. With -r it prints one line for each damaged file, and with --verbose
-/// also its blocks.
+/// Prints every bad block of a file that is named. With -r it prints one line for each damaged file, and with
+/// --verbose also its blocks.
 ///
 /// The exit code is 0 if everything could be verified and nothing is wrong, else 1.
 #[derive(Debug, Args)]
@@ -38,8 +40,9 @@ pub struct Verify {
     /// Verify directories and everything in them
     #[arg(short, long, visible_short_alias = 'R')]
     recursive: bool,
-    /// Also verify deleted files and earlier versions. The last name of a path may then be a deleted one. What `mv` or `publish` took out of
-    /// a directory is verified where it was moved to, so only / covers all of history
+    /// Verify deleted files and earlier versions too. The last name of a path may then be a deleted name.
+    /// Entries that `mv` or `publish` moved out of a directory are verified at their new location, so only /
+    /// covers all of history
     #[arg(long)]
     history: bool,
     /// Report missing and damaged blocks to the registry
@@ -190,7 +193,7 @@ fn words(finding: &Finding, disks: &Disks) -> String {
     format!("{words}: {}: {}", finding.kind, finding.message)
 }
 
-/// `: faults: 1 corrupt, 2 missing`.
+/// Summarizes a file's findings by kind, as in `: faults: 1 corrupt, 2 missing`.
 fn file_message(verified: &Verified) -> String {
     let mut kinds = BTreeMap::<&str, u64>::new();
     for finding in &verified.findings {

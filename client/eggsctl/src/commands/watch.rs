@@ -1,4 +1,4 @@
-//! `watch`: prints the changes of a tree in batches, or gives them to a command.
+//! `watch`: prints the changes to a tree in batches, or passes them to a command.
 
 mod spool;
 
@@ -25,25 +25,29 @@ use spool::Spool;
 
 /// Print the changes below a path as they happen, or run a command for each batch of them
 ///
-/// A batch has the net changes between two instants, as `eggsctl diff` finds them. Each line has `added`, `removed`, `modified`,
-/// `attributes` or `moved`, a tab, and the path; after `moved` follow a tab and the old path. A directory ends with `/`. Backslashes,
-/// control characters and bytes that are not UTF-8 are written as \xHH. The last line is `at`, a tab, and the instant for --at.
+/// A batch has the net changes between two instants, as `eggsctl diff` finds them. Each line has `added`,
+/// `removed`, `modified`, `attributes` or `moved`, a tab, and the path; a `moved` line continues with a tab
+/// and the old path. A directory ends with `/`. Backslashes, control characters and bytes that are not UTF-8
+/// are written as \xHH. The last line is `at`, a tab, and the instant for --at.
 ///
-/// COMMAND gets a whole batch on its standard input, its instant in EGGS_AT, and that of the batch before in EGGS_SINCE. If COMMAND
-/// fails, the watch ends with its exit code, and with --cursor the next watch begins with the same batch. After Ctrl-C or TERM the
-/// watch waits for COMMAND; a second signal kills that.
+/// COMMAND gets a whole batch on its standard input, the batch's instant in EGGS_AT, and the previous batch's
+/// instant in EGGS_SINCE. If COMMAND fails, the watch exits with its exit code, and with --cursor the next
+/// watch begins with the same batch. After Ctrl-C or TERM the watch waits for COMMAND; a second signal kills
+/// COMMAND.
 ///
-/// While the cluster is away, the watch waits. If PATH is moved or removed, all of it counts as removed. If history since the cursor
-/// was purged or collected, the watch fails. Example: eggsctl watch /data --cursor data.cursor -- ./index.sh
+/// While the cluster is unreachable, the watch waits. If PATH is moved or removed, all of it counts as
+/// removed. If history since the cursor was purged or collected, the watch fails. Example: eggsctl watch
+/// /data --cursor data.cursor -- ./index.sh
 #[derive(Debug, Args)]
 pub struct Watch {
     /// Begin at this time or snapshot, unless the cursor file has an instant [default: now]
     #[arg(long, visible_alias = "since", value_name = "TIME", value_parser = crate::moment::typed)]
     from: Option<Moment>,
-    /// The time between looks. It grows to nine times what a comparison took, up to a minute [default: 2s]
+    /// The polling interval. It grows to nine times the duration of a comparison, up to a minute
+    /// [default: 2s]
     #[arg(long, value_name = "TIME", value_parser = times::typed_duration)]
     every: Option<Duration>,
-    /// A local file that keeps the instant of the last batch, so that a later watch continues there
+    /// A local file that stores the instant of the last batch, so that a later watch resumes there
     #[arg(long, value_name = "FILE")]
     cursor: Option<PathBuf>,
     /// Write each line as one JSON object
@@ -61,7 +65,8 @@ impl Watch {
     pub async fn run(self, context: &Context) -> Outcome {
         let stop = CancellationToken::new();
         let watching = Box::pin(self.watch(context, &stop));
-        // Without a command there is nothing to wait for, and the reader of the output may stand still.
+        // Shut down gracefully only if there is a command to wait for. Otherwise a signal exits immediately,
+        // because the reader of the output may be stalled.
         if self.command.is_empty() { watching.await } else { interrupt::stopping(&stop, watching).await }
     }
 
@@ -86,7 +91,8 @@ impl Watch {
 
     async fn begin(&self, context: &Context, spool: Arc<Mutex<Spool>>) -> Outcome<eggs_trees::Watch> {
         let client = context.client().await?;
-        // The snapshot that `--from` names may be gone when the same command continues.
+        // Ignore `--from` when resuming from the cursor, because the snapshot that it names may have been
+        // removed.
         let continues =
             self.cursor.as_ref().is_some_and(|file| file.metadata().is_ok_and(|file| file.len() > 0));
         let from = match self.from.as_ref().filter(|_| !continues) {
@@ -105,14 +111,15 @@ impl Watch {
         Ok(trees.watch(&self.path, &options).await?)
     }
 
-    /// The command stays in our process group, so the terminal interrupts it, too.
+    /// Runs the user's command on one batch. The command stays in our process group, so Ctrl-C on the
+    /// terminal interrupts it too.
     async fn run_command(&self, context: &Context, batch: &Batch, lines: File) -> Outcome {
         let program = &self.command[0];
         let mut command = Command::new(program);
         command.args(&self.command[1..]).stdin(lines);
         command.env("EGGS_AT", batch.to.0.to_string()).env("EGGS_SINCE", batch.from.0.to_string());
         command.envs(context.global.named().map(|addresses| ("EGGS_SHUCKLE", addresses.join(","))));
-        // The next watch repeats the batch, and must not meet this command.
+        // The next watch repeats the batch, and must not run concurrently with this command.
         locked_command::die_with_parent(&mut command);
         let started = tokio::process::Command::from(command).kill_on_drop(true).spawn();
         let mut child = started.map_err(|error| locked_command::not_started(context, program, &error))?;

@@ -1,4 +1,4 @@
-//! `whoami`: who the cluster takes this user for.
+//! `whoami`: prints the identity under which the cluster knows this user.
 
 use clap::Args;
 use serde_json::json;
@@ -9,7 +9,8 @@ use crate::failure::Outcome;
 
 /// Print your name and role, as the cluster knows them
 ///
-/// Without a login you are `local user` if you run the cluster on this host, and `daemon` if EGGS_SECRET_FILE has its secret.
+/// Without a login you are `local user` if you run the cluster on this host, and `daemon` if EGGS_SECRET_FILE
+/// has its secret.
 #[derive(Debug, Args)]
 pub struct Whoami {
     #[command(flatten)]

@@ -1,5 +1,5 @@
-//! `why`: reads a file and explains which hosts were asked, which blocks came from where, what was rebuilt, and how
-//! long it took.
+//! `why`: reads a file and explains which hosts were contacted, where each block came from, what was rebuilt,
+//! and how long it took.
 
 use std::time::Duration;
 
@@ -17,18 +17,19 @@ use crate::in_mount::InMount;
 use crate::output::{Out, count, extend, json_crc, size, with_path};
 use crate::spans::{disk_message, json_block, json_piece, json_span, piece_line};
 
-/// Read a file and explain how that went
+/// Read a file and explain how the read was served
 ///
-/// Prints which hosts were asked for the path, and how long each took; how the spans are stored; which blocks were
-/// fetched, from where, and in how many milliseconds; which blocks were so late that others were fetched, too; which
-/// were missing or corrupt; and what was rebuilt from others. The contents are checked and not printed. If the read
-/// fails, it is explained up to that point, and the exit code is 1.
+/// Prints which hosts were contacted to resolve the path, and how long each took; how the spans are stored;
+/// which blocks were fetched, from where, and in how many milliseconds; which blocks were so slow that other
+/// blocks were fetched too; which were missing or corrupt; and what was rebuilt from other blocks. The
+/// contents are checked and not printed. If the read fails, it is explained up to that point, and the exit
+/// code is 1.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  eggsctl why /data/f\n  eggsctl why /data/f --offset 1000000 --length 4096\n  eggsctl why /data/f --json"
 )]
 pub struct Why {
-    /// Where to begin
+    /// The offset at which to start reading
     #[arg(long, value_name = "BYTES", default_value_t = 0, value_parser = sizes::typed)]
     offset: u64,
     /// How much to read [default: to the end]
@@ -36,7 +37,8 @@ pub struct Why {
     length: Option<u64>,
     #[command(flatten)]
     json: JsonFlag,
-    /// The file, by its path in the cluster or its absolute path in a mount; with --json a pattern gives an array
+    /// The file, by its path in the cluster or its absolute path in a mount; with --json a pattern gives an
+    /// array
     #[arg(value_name = "PATH", value_parser = crate::args::path())]
     path: ClusterPath,
 }
@@ -46,7 +48,7 @@ impl Why {
         let client = context.client().await?;
         let typed = self.in_cluster(client).await;
         let paths = glob::expand(&client.at(Time::ZERO), std::slice::from_ref(&typed)).await?;
-        // Even with a single match.
+        // A pattern counts as a pattern even if it has only one match.
         let is_pattern = paths != [typed];
         let out = &context.out;
         for path in &paths {
@@ -58,7 +60,8 @@ impl Why {
         Ok(())
     }
 
-    /// A path that the cluster lacks may be one in a mount of it.
+    /// Returns the cluster path to explain. If the typed path does not exist in the cluster but lies in a
+    /// local mount of it, returns the corresponding cluster path.
     async fn in_cluster(&self, client: &Client) -> ClusterPath {
         let mounted =
             InMount::find(self.path.as_bytes()).filter(|found| found.is_of(&client.options().shuckle));
@@ -84,7 +87,7 @@ impl Why {
         }
         let range = self.offset..self.offset.saturating_add(length);
         let cached = async { client.open_inode(told.metadata.inode).await?.cached(range).await };
-        // A cache that is missing, or much slower than the cluster, has nothing.
+        // Report zero cached bytes if the cache is missing, or much slower than the cluster.
         let cached = tokio::time::timeout(Duration::from_secs(2) + 2 * told.read_took, cached);
         let cached = if failed.is_some() {
             0
@@ -180,7 +183,8 @@ impl Why {
         lines
     }
 
-    /// Of a file with pieces it is not known which cells were needed, so only blocks count that were asked for in vain.
+    /// Returns the indexes of the data blocks of `span` that were rebuilt. For a file with pieces, the cells
+    /// that were needed are unknown, so only blocks whose fetch did not succeed are counted.
     fn rebuilt(&self, told: &Explanation, pieces: &[Piece], span: &Span) -> Vec<usize> {
         if pieces.is_empty() {
             return rebuilt_blocks(told, self.offset, span);
@@ -233,7 +237,8 @@ impl Why {
 }
 
 fn of_span<'a>(told: &'a Explanation, span: &Span) -> impl Iterator<Item = &'a FetchTold> {
-    // Spans of different lenders can have the same offset.
+    // Match fetches by block id, because spans of different lenders (files whose contents are shared) can
+    // have the same offset.
     let blocks = span.blocks.iter().flat_map(|all| &all.blocks).map(|block| block.block).collect::<Vec<_>>();
     told.fetches.iter().filter(move |fetch| blocks.contains(&fetch.block.0))
 }

@@ -1,4 +1,4 @@
-//! What `eggsctl backup status` prints.
+//! The state of backups, as `eggsctl backup status` prints it.
 
 use std::time::Duration;
 
@@ -12,15 +12,15 @@ use crate::time_text;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Backups {
-    /// One line for people.
+    /// A human-readable summary in one line.
     pub text: String,
-    /// That of the newest backup, wherever it is. `None`: none is known.
+    /// Age of the newest backup in any place, or `None` if no backup is known.
     pub age_seconds: Option<u64>,
-    /// No disk has got a backup for an hour.
+    /// Whether no disk has received a backup for an hour.
     pub overdue: bool,
-    /// The disks, and then the bucket.
+    /// The places that store backups: first the disks, then the bucket.
     pub places: Vec<BackupPlace>,
-    /// The last `eggsctl backup verify`.
+    /// The result of the last `eggsctl backup verify`.
     pub drill: Option<BackupDrill>,
 }
 
@@ -31,28 +31,30 @@ pub struct BackupPlace {
     pub block_service: String,
     /// `HOST:PATH`, or the address of the bucket.
     pub name: String,
-    /// `None` for the bucket.
+    /// The disk's host, or `None` for the bucket.
     pub host: Option<String>,
     pub path: String,
     pub encrypted: bool,
-    /// The changes of this last time may be missing. `None`: it has no backup yet.
+    /// Age of the newest backup in this place. Changes made within this time may be missing from it. `None`
+    /// if the place has no backup yet.
     pub age_seconds: Option<u64>,
-    /// It should have a newer backup by now.
+    /// Whether this place should have a newer backup by now.
     pub late: bool,
-    /// The instant of its newest backup. In an idle cluster that stays current.
+    /// The instant that the newest backup in this place captures. In an idle cluster that backup stays
+    /// current.
     pub cut_ns: Option<u64>,
     pub cut: Option<String>,
-    /// That of the oldest one that can be restored.
+    /// The instant of the oldest backup that can be restored.
     pub oldest_cut_ns: Option<u64>,
     pub oldest_cut: Option<String>,
-    /// Of the bucket: it has the contents of all files as of this instant.
+    /// For the bucket, the instant as of which it has the contents of all files.
     pub complete_at_ns: Option<u64>,
     pub complete_at: Option<String>,
-    /// Of the bucket: for how long it keeps a backup after the next one was made.
+    /// For the bucket, how long it keeps a backup after the next backup was made.
     pub keep_seconds: Option<u64>,
-    /// Of the newest backup, without the contents of files.
+    /// Size of the newest backup, excluding the contents of files.
     pub bytes: u64,
-    /// Why the janitor's last attempt has failed.
+    /// The error of the janitor's last attempt, if it failed.
     pub problem: Option<String>,
 }
 
@@ -60,16 +62,17 @@ pub struct BackupPlace {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct BackupDrill {
-    /// As [`BackupPlace::name`].
+    /// The place that was tested, in the format of [`BackupPlace::name`].
     pub place: String,
     pub age_seconds: u64,
     pub ended_at: Option<String>,
-    /// `None`: it has passed.
+    /// The reason why the trial failed, or `None` if it passed.
     pub problem: Option<String>,
 }
 
 impl Backups {
-    /// `None`: there are no backups until all hosts are upgraded.
+    /// Computes the state of backups from the map. Returns `None` until all hosts are upgraded, since there
+    /// are no backups before that.
     pub fn of(map: &pb::ClusterMapReply) -> Option<Backups> {
         let backups = backups::Backups::of(map)?;
         Some(Backups {

@@ -25,9 +25,9 @@ pub struct BlockServiceCounts {
 #[serde(rename_all = "lowercase")]
 pub enum DiskState {
     Ok,
-    /// It has a flag that people have set, or is read-only.
+    /// The disk has a flag that an admin has set, or is read-only.
     Restricted,
-    /// It works, but with errors.
+    /// The disk works, but has errors.
     Failing,
     Stale,
     Lost,
@@ -37,7 +37,7 @@ pub enum DiskState {
 #[non_exhaustive]
 pub struct Disk {
     pub id: String,
-    /// The same id, under the name that it has beside blocks.
+    /// Same as `id`, under the name that is used in descriptions of blocks.
     pub block_service: String,
     pub state: DiskState,
     pub storage_class: u32,
@@ -52,7 +52,8 @@ pub struct Disk {
     pub available_bytes: u64,
     pub used_bytes: u64,
     pub blocks: u64,
-    /// It takes no more blocks than this. Null for a bucket, and if its host has not said it.
+    /// Maximum number of blocks that the disk accepts. Null for a bucket, or if the disk's host has not
+    /// reported a limit.
     pub blocks_max: Option<u64>,
     pub last_seen_ns: u64,
     pub last_seen_ms: u64,
@@ -63,29 +64,31 @@ pub struct Disk {
     pub registered_at: Option<String>,
     pub io_errors: u64,
     pub reported_blocks: u64,
-    /// Its host reports that it takes no writes.
+    /// Whether the disk's host reports that the disk accepts no writes.
     pub read_only: bool,
-    /// The space of erased blocks that is not free yet.
+    /// Bytes of erased blocks whose space has not been freed yet.
     pub dead_bytes: u64,
     pub problem: String,
-    /// Why its last write has failed, until a trial write succeeds.
+    /// The error of the disk's last failed write. Cleared when a trial write succeeds.
     pub write_error: Option<String>,
-    /// The progress of a scrub of this disk, in words.
+    /// Human-readable progress of a scrub of this disk.
     pub scrub: Option<String>,
-    /// Of a disk that is down: when its repair begins, or why it does not.
+    /// For a disk that is down, a description of when its repair begins, or why it does not.
     pub repair: Option<String>,
-    /// The same as a time. Null if the janitor will not begin by itself, or has not reported.
+    /// Seconds until the repair of this disk begins. Null if the janitor will not begin by itself, or has not
+    /// reported.
     pub repair_in_seconds: Option<u64>,
-    /// Only of a disk that is drained or removed: "empty", "going" or "waiting".
+    /// The state of a disk that is drained or removed: "empty", "going" or "waiting". Omitted for other
+    /// disks.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub emptying: Option<&'static str>,
-    /// The same in words.
+    /// Human-readable description of `emptying`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub progress: Option<String>,
 }
 
 impl Disk {
-    /// In the order of the map.
+    /// Returns all disks, in the order of the map.
     pub fn all(map: &pb::ClusterMapReply) -> Vec<Disk> {
         let states: BTreeMap<u64, Emptying<'_>> =
             emptying(map).into_iter().map(|(disk, state)| (disk.id, state)).collect();
@@ -171,7 +174,7 @@ fn disk_state(disk: &pb::BlockServiceInfo) -> DiskState {
     }
 }
 
-/// For people: how far the scrub of a single disk is. `None` if it has none.
+/// Describes the progress of the scrub of a single disk. Returns `None` if the disk is not being scrubbed.
 pub fn scrub_progress(disk: &pb::BlockServiceInfo) -> Option<String> {
     let scrub = disk.scrub?;
     let step = if scrub.is_checked() {
@@ -192,14 +195,15 @@ fn drain_progress(info: &pb::BlockServiceInfo, state: &Emptying<'_>) -> String {
     }
 }
 
-/// All disks of one kind, as `eggsctl df` has them. Only those that take new blocks have space available.
+/// Total space of all disks of one storage class, as `eggsctl df` prints it. Only disks that accept new
+/// blocks count towards the available space.
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct ClassSpace {
     pub storage_class: u32,
     pub class: String,
     pub disks: u64,
-    /// Disks that take new blocks.
+    /// Number of disks that accept new blocks.
     pub disks_writable: u64,
     pub capacity_bytes: u64,
     pub used_bytes: u64,

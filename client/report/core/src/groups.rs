@@ -1,4 +1,4 @@
-//! Groups of replicas as the HTTP API has them: the shards, the coordinator, the registry.
+//! Replica groups as the HTTP API reports them: the shards, the coordinator and the registry.
 
 use eggs_proto::{GroupId, StoreId, pb};
 use eggs_shuckle_core::groups_of;
@@ -10,9 +10,9 @@ use crate::view::View;
 
 #[derive(Debug, Default, Serialize)]
 pub struct ShardCounts {
-    /// Groups with a live leader.
+    /// Number of groups with a live leader.
     pub alive: usize,
-    /// Groups among them with fewer live replicas than they should have, or with replicas that are moving.
+    /// Number of live groups that have fewer live replicas than they should, or whose replicas are moving.
     pub degraded: usize,
     pub stale: usize,
     pub missing: usize,
@@ -22,11 +22,11 @@ pub struct ShardCounts {
 #[serde(rename_all = "lowercase")]
 pub enum GroupState {
     Alive,
-    /// It works, but has fewer live replicas than it should have, or its replicas are moving.
+    /// The group works, but has fewer live replicas than it should, or its replicas are moving.
     Degraded,
-    /// It has no known leader.
+    /// The group has no known leader.
     Stale,
-    /// Not created yet.
+    /// The group has not been created yet.
     #[default]
     Missing,
 }
@@ -36,10 +36,10 @@ pub struct Group {
     /// The number of the shard; 256 for the coordinator, 257 for the registry.
     pub shard: u32,
     pub state: GroupState,
-    /// The address of its leader; empty if there is none.
+    /// The address of the group's leader, or empty if there is none.
     pub address: String,
     pub leader: Option<String>,
-    /// The store that should lead while it can.
+    /// The preferred leader: the store that should lead whenever it can.
     pub preferred: Option<String>,
     pub replicas: Vec<Member>,
     /// Stores that will become voters.
@@ -48,7 +48,8 @@ pub struct Group {
     pub term: u64,
     pub applied_index: u64,
     pub log_bytes: u64,
-    /// What a shard has: its directories, with 16 files and links as one.
+    /// A measure of the shard's size: its number of directories, with every 16 files and links counting as
+    /// one more.
     pub weight: u64,
 }
 
@@ -56,16 +57,16 @@ pub struct Group {
 #[derive(Debug, Serialize)]
 pub struct Member {
     pub store: String,
-    /// "leader", "voter", "learner".
+    /// One of "leader", "voter" and "learner".
     pub role: &'static str,
     pub alive: bool,
-    /// It will be removed.
+    /// Whether this replica will be removed.
     #[serde(skip_serializing_if = "is_default")]
     pub leaving: bool,
-    /// How many entries it is behind.
+    /// Number of log entries by which this replica is behind the leader.
     #[serde(skip_serializing_if = "is_default")]
     pub lag: u64,
-    /// The progress of a snapshot that is sent to it, in percent.
+    /// The progress of a snapshot that is being sent to this replica, in percent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub snapshot: Option<u64>,
 }
@@ -75,7 +76,7 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 }
 
 impl Group {
-    /// All 256, in order.
+    /// Returns the groups of all 256 shards, in order.
     pub fn shards(map: &pb::ClusterMapReply) -> Vec<Group> {
         let view = View::new(map);
         groups_of(StoreKind::StoreShard).map(|shard| Group::of(&view, shard)).collect()
@@ -87,7 +88,7 @@ impl Group {
         };
         let replica = |id: u64, learner: bool| {
             let progress = place.progress.iter().find(|progress| progress.store == id);
-            // A leader that has not heard of the store yet does not know its progress.
+            // A leader that has had no reply from the store yet does not know its progress.
             let matched = progress.map(|progress| progress.matched_index).filter(|&matched| matched != 0);
             let snapshot = progress.filter(|progress| progress.snapshot_total > 0);
             Member {

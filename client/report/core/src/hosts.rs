@@ -6,12 +6,12 @@ use serde::Serialize;
 
 use crate::{MILLISECOND, age, time_text};
 
-/// A machine. The HTTP API has the number of its stores instead of their list.
+/// A machine. In the HTTP API, `stores` is the number of its stores instead of their list.
 #[derive(Debug, Serialize)]
 #[non_exhaustive]
 pub struct Host<Stores = Vec<Store>> {
     pub name: String,
-    /// The same name.
+    /// Same as `name`.
     pub host: String,
     pub alive: bool,
     pub stores: Stores,
@@ -19,9 +19,10 @@ pub struct Host<Stores = Vec<Store>> {
     pub replicas: u32,
     pub leaders: u32,
     pub draining: bool,
-    /// The progress of the drain in words; empty if the host is not drained, or is empty.
+    /// Human-readable progress of the drain. Empty if the host is not being drained, or has nothing left.
     pub drain: String,
-    /// Groups that a drain must still move, and how many of these no other host can take.
+    /// Number of groups that a drain must still move. `stuck` counts the groups among them that no other host
+    /// can take.
     pub to_move: u32,
     pub stuck: u32,
     pub clock_offset_ns: i64,
@@ -33,9 +34,9 @@ pub struct Host<Stores = Vec<Store>> {
 #[non_exhaustive]
 pub struct Store {
     pub id: String,
-    /// The same id, under the name that it has beside replicas.
+    /// Same as `id`, under the name that is used in descriptions of replicas.
     pub store: String,
-    /// "shard", "crossdir", "shuckle".
+    /// One of "shard", "crossdir" and "shuckle".
     pub kind: &'static str,
     pub host: String,
     pub address: String,
@@ -56,7 +57,7 @@ pub struct Store {
 }
 
 impl Store {
-    /// In the order of hosts and kinds.
+    /// Returns all stores, sorted by host and kind.
     pub fn all(map: &pb::ClusterMapReply) -> Vec<Store> {
         let mut stores: Vec<&pb::StoreInfo> = map.stores.iter().collect();
         stores.sort_by_key(|info| (&info.host, info.kind, info.id));
@@ -89,7 +90,7 @@ impl Store {
 }
 
 impl Host {
-    /// In the order of their names.
+    /// Returns all hosts, sorted by name.
     pub fn all(map: &pb::ClusterMapReply) -> Vec<Host> {
         let host = |host: HostSummary| {
             let stores = map.stores.iter().filter(|info| info.host == host.name);

@@ -1,12 +1,14 @@
-//! The state of a cluster as data, computed from its map. The JSON of `eggsctl`, `/api/v1/…` and the dashboard are these types.
+//! The state of a cluster as data, computed from its map. These types define the JSON of `eggsctl`,
+//! `/api/v1/…` and the dashboard.
 //!
-//! [`Status`] and [`Repairs`] are documents of `eggsctl`, [`Summary`] and [`Maintenance`] of the HTTP API. Their parts are the same,
-//! so some facts have two names. A type parameter stands for a field whose released values differ between the two.
+//! [`Status`] and [`Repairs`] are documents of `eggsctl`, and [`Summary`] and [`Maintenance`] are documents
+//! of the HTTP API. They share their parts, so some values appear under two names. A type parameter marks a
+//! field whose released values differ between `eggsctl` and the API.
 //!
-//! Ids are hexadecimal text, and times also come in milliseconds, because numbers of JavaScript end at 2^53. Ages are relative to the
-//! time of the map, so the clock of the reader does not matter.
+//! Ids are hexadecimal text, and times are also given in milliseconds, because JavaScript numbers are exact
+//! only up to 2^53. Ages are relative to the time of the map, so the reader's clock does not matter.
 //!
-//! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
+//! Items added to this crate after 0.3.0 are internal, unless `client/api.txt` lists them.
 
 mod backups;
 mod disks;
@@ -32,15 +34,15 @@ pub use self::{
     status::*, summary::*,
 };
 
-/// In nanoseconds.
+/// One millisecond in nanoseconds.
 const MILLISECOND: u64 = 1_000_000;
 
-/// The milliseconds between a time and that of the map. `None` if the time is unset.
+/// Returns the milliseconds from `time` to the time of the map, or `None` if `time` is unset.
 fn age(map: &pb::ClusterMapReply, time: u64) -> Option<u64> {
     (time != 0).then(|| map.now.saturating_sub(time) / MILLISECOND)
 }
 
-/// RFC 3339. `None` if the time is unset.
+/// Formats `time` as RFC 3339. Returns `None` if the time is unset.
 fn time_text(time: u64) -> Option<String> {
     (time != 0).then(|| humantime::format_rfc3339_nanos(UNIX_EPOCH + Duration::from_nanos(time)).to_string())
 }

@@ -9,18 +9,18 @@ use serde::Serialize;
 
 use crate::{MILLISECOND, age, time_text};
 
-/// What `/api/v1/janitor` answers.
+/// The response of `/api/v1/janitor`.
 #[derive(Debug, Serialize)]
 #[non_exhaustive]
 pub struct Maintenance {
-    /// Its host is empty if no janitor has registered.
+    /// The janitor that does the unshared work. Its `host` is empty if no janitor has registered.
     #[serde(flatten)]
     pub janitor: ChosenJanitor,
     pub janitors: Vec<Janitor>,
     pub tasks: Vec<Task<String>>,
     pub jobs: Vec<Job>,
     pub under_spread: Option<UnderSpread>,
-    /// Null until a janitor reports it.
+    /// The progress of garbage collection. Null until a janitor reports it.
     pub collection: Option<Collection>,
 }
 
@@ -34,7 +34,7 @@ impl Maintenance {
     }
 }
 
-/// In 0.2.0 the fields of the janitor were those of this type.
+/// Kept for compatibility with 0.2.0, in which the janitor's fields were fields of `Maintenance`.
 #[doc(hidden)]
 impl std::ops::Deref for Maintenance {
     type Target = ChosenJanitor;
@@ -44,27 +44,28 @@ impl std::ops::Deref for Maintenance {
     }
 }
 
-/// What `eggsctl repairs` prints.
+/// The janitors and their work, as `eggsctl repairs` prints them.
 #[derive(Debug, Serialize)]
 #[non_exhaustive]
 pub struct Repairs {
     pub janitor: Option<ChosenJanitor>,
-    /// All that are alive.
+    /// All janitors that are alive.
     pub janitors: Vec<Janitor>,
     pub tasks: Vec<Task>,
     pub jobs: Vec<Job>,
-    /// Null before the first count.
+    /// Counts of under-spread spans. Null until they have been counted for the first time.
     pub under_spread: Option<UnderSpread>,
 }
 
-/// Spans with two blocks on one disk or in one failure domain.
+/// Counts of under-spread spans, which have two blocks on one disk or in one failure domain.
 #[derive(Debug, Serialize)]
 #[non_exhaustive]
 pub struct UnderSpread {
     pub spans: u64,
-    /// All spans with blocks.
+    /// Total number of spans that have blocks.
     pub of: u64,
-    /// Of `spans`: those that survive the loss of any failure domain, and those that do not. Null until all hosts are upgraded.
+    /// Number of under-spread spans that still survive the loss of any failure domain. `exposed` counts the
+    /// spans that do not. Both are null until all hosts are upgraded.
     pub crowded: Option<u64>,
     pub exposed: Option<u64>,
 }
@@ -87,21 +88,22 @@ pub struct ChosenJanitor {
 pub struct Janitor {
     pub host: String,
     pub address: String,
-    /// Whether it has a share of the files.
+    /// Whether this janitor is responsible for a share of the files.
     pub shares: bool,
-    /// Its repairs fail, or are far slower than those of the others.
+    /// Whether this janitor's repairs fail, or are far slower than the other janitors' repairs.
     pub stuck: bool,
-    /// Bytes of blocks that it has written since it started.
+    /// Bytes of blocks that this janitor has written since it started.
     pub bytes_moved: u64,
 }
 
-/// Work that the janitor does now.
+/// A task that the janitor is currently running.
 #[derive(Debug, Serialize)]
 #[non_exhaustive]
 pub struct Task<About = Option<String>> {
-    /// "repair", "scrub", "rebalance", "garbage", "restripe", "spread", "collect", "tier".
+    /// One of "repair", "scrub", "rebalance", "garbage", "restripe", "spread", "collect" and "tier".
     pub kind: &'static str,
-    /// The disk or directory; null for everything, or empty in the HTTP API.
+    /// The id of the disk or directory that the task is about. For a task about the whole cluster, this is
+    /// null, or empty in the HTTP API.
     pub about: About,
     /// The disk, if the task is about one.
     pub block_service: Option<String>,
@@ -109,7 +111,7 @@ pub struct Task<About = Option<String>> {
     pub inode: Option<String>,
     /// The path of the disk or directory, or its id if that is not known.
     pub path: Option<String>,
-    /// The same path; empty if it is not known.
+    /// The path of the disk or directory, or empty if it is not known.
     pub name: String,
     pub state: String,
     pub started_at_ns: u64,
@@ -123,18 +125,19 @@ pub struct Task<About = Option<String>> {
     pub bytes_per_second: u64,
     pub seconds_left: Option<u64>,
     pub spans_lost: u64,
-    /// The smallest number of blocks that any of its spans can still lose; null if nothing is at risk.
+    /// The smallest number of blocks that any of the task's spans can still lose, or null if nothing is at
+    /// risk.
     pub least_redundancy: Option<u32>,
 }
 
-/// Work that people have asked for.
+/// Work that a user has requested from the janitor.
 #[derive(Debug, Serialize)]
 #[non_exhaustive]
 pub struct Job {
     pub id: u64,
     pub kind: &'static str,
     pub directory: String,
-    /// The same id under its usual name.
+    /// Same as `directory`, under the usual name for an inode id.
     pub inode: String,
     pub path: String,
     pub asked_at_ns: u64,
@@ -142,8 +145,8 @@ pub struct Job {
     pub asked_at: Option<String>,
     pub files_done: u64,
     pub files_failed: u64,
-    /// The files that have kept their redundancy, by what needs it: `hard_link`, `borrower`, `snapshot`, `locked_snapshot`, `object_lock` or
-    /// `old_name`.
+    /// Number of files that kept their redundancy, by the reason why it is needed: `hard_link`, `borrower`,
+    /// `snapshot`, `locked_snapshot`, `object_lock` or `old_name`.
     pub files_spared: std::collections::BTreeMap<&'static str, u64>,
     pub bytes_done: u64,
     pub done: bool,
@@ -244,24 +247,25 @@ fn tasks<About>(map: &pb::ClusterMapReply, about: fn(Option<String>) -> About) -
 pub struct Collection {
     pub paused: bool,
     pub state: String,
-    /// What was removed since the janitor started.
+    /// Number of names removed since the janitor started.
     pub freed_names: u64,
     pub freed_bytes: u64,
-    /// What was found and is not removed yet.
+    /// Number of names that were found to be due and are not removed yet.
     pub due_names: u64,
     pub due_bytes: u64,
-    /// What only snapshots keep, of the directories that were looked at since the janitor started.
+    /// Number of names that only snapshots keep, in the directories that were scanned since the janitor
+    /// started.
     pub pinned_names: u64,
     pub pinned_bytes: u64,
     pub seconds_left: Option<u64>,
-    /// For how long the directory that has waited longest has been due, …
+    /// Number of seconds for which the longest-waiting directory has been due.
     pub seconds_late: u64,
-    /// … and whether that is so long that health warns.
+    /// Whether `seconds_late` is so large that the health check warns about it.
     pub falls_behind: bool,
-    /// Directories with a policy that an earlier version has stored. They keep everything until the policy is set
-    /// again. A few of them, …
+    /// A few of the directories whose policy was stored by an earlier version. Such directories keep
+    /// everything until the policy is set again.
     pub old_policies: Vec<String>,
-    /// … and the number of all.
+    /// Total number of directories whose policy was stored by an earlier version.
     pub old_policies_total: u64,
 }
 
@@ -281,7 +285,8 @@ impl Collection {
             falls_behind: task.falls_behind,
             old_policies: task.old_policies.iter().map(|&inode| InodeId(inode).to_string()).collect(),
             old_policies_total: task.old_policies_total,
-            // The janitor's report is some seconds late.
+            // The janitor's report lags by a few seconds, so hide its state if it still says paused after
+            // collection was resumed.
             state: if task.paused && !map.collection_paused { String::new() } else { task.state },
         }
     }

@@ -5,22 +5,22 @@ use serde::Serialize;
 
 use crate::age;
 
-/// A directory of the cluster that programs of a host use as one of their own.
+/// A directory of the cluster that is mounted on a host.
 #[derive(Debug, Serialize)]
 pub struct Mount {
     pub host: String,
     pub mountpoint: String,
-    /// `HOST:PORT:/PATH`.
+    /// The mounted directory, as `HOST:PORT:/PATH`.
     pub source: String,
     pub read_only: bool,
-    /// False if it has not reported for a while.
+    /// False if the mount has not reported for a while.
     pub alive: bool,
     pub last_seen_ms_ago: Option<u64>,
     pub process: u32,
     pub version: String,
-    /// Requests of programs that wait for the cluster.
+    /// Number of requests from programs that are waiting for the cluster.
     pub waiting: u64,
-    /// Errors that programs got, beside refusals.
+    /// Number of errors that programs got, not counting ordinary rejections.
     pub errors: u64,
     pub last_error: String,
 }

@@ -8,7 +8,7 @@ use crate::view::{View, is_settled, lag, wanted};
 #[derive(Debug, Serialize)]
 #[non_exhaustive]
 pub struct GroupReplicas {
-    /// The shards are 0 to 255, the coordinator is 256, the registry is 257.
+    /// The group's number. The shards are 0 to 255, the coordinator is 256, and the registry is 257.
     pub group: u16,
     pub name: String,
     pub alive: bool,
@@ -20,7 +20,7 @@ pub struct GroupReplicas {
     pub learners: Vec<Replica>,
     pub wanted: Vec<ReplicaStore>,
     pub preferred: Option<ReplicaStore>,
-    /// The group has a leader and exactly the voters that it should have.
+    /// Whether the group has a leader and exactly the voters that it should have.
     pub settled: bool,
 }
 
@@ -29,7 +29,8 @@ pub struct GroupReplicas {
 pub struct Replica {
     #[serde(flatten)]
     pub store: ReplicaStore,
-    /// How many entries it is behind the leader; null if its leader does not say.
+    /// Number of log entries by which this replica is behind the leader, or null if the leader does not
+    /// report it.
     pub lag: Option<u64>,
     pub matched_index: Option<u64>,
     pub snapshot_sent_bytes: u64,
@@ -40,7 +41,7 @@ pub struct Replica {
 #[non_exhaustive]
 pub struct ReplicaStore {
     pub store: String,
-    /// Null for a store that the registry no longer lists.
+    /// The store's host, or null for a store that the registry no longer lists.
     pub host: Option<String>,
     pub address: Option<String>,
     pub alive: bool,

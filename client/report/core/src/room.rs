@@ -1,4 +1,4 @@
-//! How much more the cluster can store, and how.
+//! Reports how much more the cluster can store, and with which redundancy.
 
 use std::collections::BTreeSet;
 
@@ -8,21 +8,22 @@ use eggs_proto::{flags, pb, text};
 use eggs_shuckle_core::targets::{self, ACCEPT_OFFER};
 use serde::Serialize;
 
-/// The room for large files by the policies of `/`. Sizes are as files are read, without redundancy.
+/// The free space for large files under the policies of `/`. Sizes are logical file sizes, without
+/// redundancy.
 #[derive(Debug, Clone, Serialize)]
 #[non_exhaustive]
 pub struct CanStore {
-    /// "1.2 TiB more, now as 4+2".
+    /// A human-readable summary, as in "1.2 TiB more, now as 4+2".
     pub text: String,
     pub bytes: u64,
-    /// The same if the disks were empty.
+    /// The value that `bytes` would have if the disks were empty.
     pub capacity_bytes: u64,
-    /// That of the next large file. Null if there is no room for one.
+    /// The layout that the next large file would get, or null if there is no space for a large file.
     pub layout: Option<String>,
 }
 
 impl CanStore {
-    /// `None` if large files go to a bucket.
+    /// Computes the free space from the map. Returns `None` if large files go to a bucket.
     pub fn of(map: &pb::ClusterMapReply) -> Option<CanStore> {
         let storable =
             Storable::of_root(map).filter(|storable| storable.layout.is_ok() || !policy::root_spills(map))?;
@@ -42,10 +43,12 @@ impl CanStore {
     }
 }
 
-/// For people: how large files without a policy `span` are stored while no drive is away. `None` without disks, and until all hosts are upgraded.
+/// Describes how large files without a `span` policy are stored while all drives are online. Returns `None`
+/// if there are no disks, and until all hosts are upgraded.
 pub fn redundancy(map: &pb::ClusterMapReply) -> Option<String> {
     let layouts = map.layouts.as_ref()?;
-    // The map has the layouts for the drives that are left after a write-off, and this is about the target.
+    // The map's layouts are for the drives that are left after a write-off. This text describes the target,
+    // so count written-off drives too.
     let mut intended = pb::ClusterMapReply { layouts: map.layouts.clone(), ..Default::default() };
     intended.block_services.clone_from(&map.block_services);
     for disk in intended.block_services.iter_mut().filter(|disk| flags::is_written_off(disk.flags)) {
@@ -70,14 +73,15 @@ pub fn redundancy(map: &pb::ClusterMapReply) -> Option<String> {
     Some(format!("{}: by default, {stored}{chosen}", text::count(drives.into(), "drive", several)))
 }
 
-/// For people: the additional redundancy that the drives would allow, its cost, and the command that adds it.
+/// Describes the additional redundancy that the drives would allow, its cost, and the command that adds it.
 pub fn offered_redundancy(map: &pb::ClusterMapReply) -> Option<String> {
     let effect = targets::offer(map)?;
     Some(format!("`{ACCEPT_OFFER}` lets files survive the loss of {}; {}", effect.survived(), effect.cost()))
 }
 
-/// A sentence if too few disks are left for the exact spans on one that is being emptied.
-/// The policies of `/` do not name those of earlier releases.
+/// Returns a warning if `disk` is being emptied and too few disks remain for its spans that have an exact
+/// (not fitted) layout. The span counts are used because the policies of `/` do not name the layouts of
+/// earlier releases.
 pub fn stranded_files(after: &pb::ClusterMapReply, disk: &pb::BlockServiceInfo) -> Option<String> {
     if after.layouts.is_none() || disk.blocks == 0 || flags::is_bucket(disk.flags) {
         return None;

@@ -1,26 +1,28 @@
-//! What the cluster can lose now.
+//! Reports which failures the cluster can currently survive.
 
 use eggs_shuckle_core::safety;
 use serde::Serialize;
 
-/// What may fail now without the loss of a file.
+/// The failures that the cluster can currently survive without losing a file.
 #[derive(Debug, Serialize)]
 #[non_exhaustive]
 pub struct CanLose {
-    /// "any 1 host or 2 disks".
+    /// A human-readable summary, as in "any 1 host or 2 disks".
     pub text: String,
-    /// So many hosts, or else so many disks with blocks, may fail. Null if that is not known; `disks` also if no file has blocks.
+    /// Number of hosts that may fail. Alternatively, `disks` disks with blocks may fail. Both are null if
+    /// unknown, and `disks` is also null if no file has blocks.
     pub hosts: Option<u32>,
     pub disks: Option<u32>,
-    /// The same for physical devices, of which one may have several disks.
+    /// Number of physical devices that may fail. One device may hold several disks.
     pub devices: Option<u32>,
-    /// The devices that the metadata can lose without a restore. Null if that is not known.
+    /// Number of devices that the metadata can lose without a restore, or null if unknown.
     pub metadata_devices: Option<u32>,
-    /// One device has all disks and all metadata.
+    /// Whether a single device holds all disks and all metadata.
     pub is_on_one_device: bool,
-    /// The age of the newest backup that would bring all files back after the loss of the metadata's only device. Null without such a backup.
+    /// The age of the newest backup that would restore all files after the loss of the metadata's only
+    /// device. Null if there is no such backup.
     pub restore_age_ms: Option<u64>,
-    /// Failure domains that expose files; the most files first.
+    /// Failure domains whose loss would lose files, sorted by the number of files, highest first.
     pub exposed: Vec<Exposed>,
 }
 
@@ -28,7 +30,7 @@ pub struct CanLose {
 #[non_exhaustive]
 pub struct Exposed {
     pub failure_domain: String,
-    /// They would be lost with it.
+    /// Number of files that would be lost with this failure domain.
     pub files: u64,
 }
 

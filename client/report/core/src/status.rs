@@ -1,4 +1,4 @@
-//! What `eggsctl status` prints.
+//! The cluster status, as `eggsctl status` prints it.
 
 use std::collections::BTreeMap;
 
@@ -11,8 +11,8 @@ use crate::summary::health;
 use crate::view::{View, all_groups, is_closed, is_settled, lag, wanted};
 use crate::{Access, Backups, CanLose, Collection, Disk, Host, Reason};
 
-/// A replica that is at most this many entries behind counts as caught up: a busy group applies as many while
-/// heartbeats travel.
+/// Maximum number of entries that a replica may be behind and still count as caught up. A busy group applies
+/// this many entries while heartbeats are in transit.
 const BEHIND_MAX: u64 = 1000;
 
 /// The health of a cluster: what it can lose, its replicas, leaders, hosts and disks.
@@ -21,13 +21,14 @@ const BEHIND_MAX: u64 = 1000;
 pub struct Status {
     pub cluster_id: String,
     pub access: Access<bool, Option<u32>>,
-    /// "healthy", "degraded" or "unavailable".
+    /// One of "healthy", "degraded" and "unavailable".
     pub health: &'static str,
     /// The texts of `reasons`.
     pub problems: Vec<String>,
-    /// Worst first.
+    /// The reasons why the cluster is not healthy, worst first.
     pub reasons: Vec<Reason>,
-    /// What needs attention but leaves the cluster healthy, such as a slow disk or a restore that awaits an admin.
+    /// Conditions that need attention but leave the cluster healthy, such as a slow disk or a restore that
+    /// awaits an admin.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
     pub can_lose: CanLose,
@@ -39,11 +40,11 @@ pub struct Status {
     pub shuckle: Service,
     pub hosts: Vec<Host>,
     pub disks: Vec<Disk>,
-    /// Disks that take new blocks.
+    /// Number of disks that accept new blocks.
     pub disks_writable: u32,
-    /// The removal of deleted files.
+    /// The progress of garbage collection, which removes deleted files.
     pub collection: Collection,
-    /// `None` until all hosts are upgraded.
+    /// The state of backups, or `None` until all hosts are upgraded.
     pub backups: Option<Backups>,
 }
 
@@ -51,11 +52,11 @@ pub struct Status {
 #[non_exhaustive]
 pub struct GroupCounts {
     pub total: usize,
-    /// Groups with a leader.
+    /// Number of groups with a leader.
     pub alive: usize,
-    /// Groups with a leader and exactly the voters that they should have.
+    /// Number of groups with a leader and exactly the voters that they should have.
     pub settled: usize,
-    /// Those among them in which every voter has all entries, but for those on their way.
+    /// Number of settled groups in which every voter has all log entries, apart from entries in transit.
     pub caught_up: usize,
     /// Groups that cannot change anything, because too many of their voters are down.
     pub quorum_lost: Vec<u16>,
@@ -77,7 +78,7 @@ pub struct Shards {
 pub struct Leads {
     pub host: String,
     pub address: String,
-    /// `0-127,200`.
+    /// The shards that the host leads, as in `0-127,200`.
     pub shards: String,
     pub alive: usize,
     pub log_bytes: u64,
@@ -212,9 +213,9 @@ fn leads(map: &pb::ClusterMapReply) -> Vec<Leads> {
     led.into_iter().map(leads).collect()
 }
 
-/// `0-2,7`.
+/// Formats shard numbers as ranges, as in `0-2,7`.
 fn ranges(mut numbers: Vec<u32>) -> String {
-    /// Leaders are spread evenly, so a list of all shards would tell nothing.
+    /// Maximum number of ranges to list. Leaders are spread evenly, so a full list would not be informative.
     const RUNS_MAX: usize = 8;
     numbers.sort_unstable();
     numbers.dedup();

@@ -1,8 +1,9 @@
 //! The rule "this host may stop" (ADR 0074), for `eggsctl host may-stop`, `disk add` and `/readyz`.
 //!
-//! A host may stop if that takes nothing away which waiting could save. So a group with one replica is no obstacle, and neither is a
-//! file for which the disks allow nothing better. [`StopCheck`] asks whether the other hosts can stand in for one host. [`Readiness`] asks
-//! whether one host can stand in for the others, so any host may stop if all are ready.
+//! A host may stop unless that would make something unavailable that waiting could keep available. So a group
+//! with one replica is not an obstacle, and neither is a file for which the disks allow nothing better.
+//! [`StopCheck`] checks whether the other hosts can take over for one host. [`Readiness`] checks whether one
+//! host can take over for the other hosts, so any host may stop if all hosts are ready.
 
 mod readiness;
 #[cfg(test)]
@@ -25,22 +26,23 @@ use crate::view::{View, wanted};
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Obstacle {
-    /// The registry does not answer the host, or does not hear it.
+    /// The registry does not reply to the host, or does not receive its heartbeats.
     OutOfTouch,
     /// The registry has a new leader, which does not know yet which hosts are up.
     Listening,
     NotCreated,
-    /// These groups wait for replicas on these hosts, which are down, behind or still being made.
+    /// `groups` groups are waiting for replicas on `hosts`. The replicas are down, behind, or still being
+    /// created.
     Replicas {
         groups: u64,
         hosts: BTreeSet<String>,
     },
-    /// Two other hosts do not reach each other.
+    /// Two other hosts cannot reach each other.
     Cut {
         from: String,
         to: String,
     },
-    /// These disks may have blocks of files, and cannot deliver them.
+    /// Some disks that may hold blocks of files cannot serve them.
     Disks {
         first: String,
         count: u64,
@@ -56,12 +58,12 @@ pub enum Obstacle {
 }
 
 impl Obstacle {
-    /// Whether the answer is only not known yet, which lasts some seconds as a rule.
+    /// Returns whether the result is merely not known yet, which usually lasts a few seconds.
     pub fn is_uncertainty(&self) -> bool {
         matches!(self, Obstacle::Listening | Obstacle::Counting)
     }
 
-    /// What the operator should do.
+    /// Returns advice on what the operator should do.
     pub fn next_step(&self) -> &'static str {
         match self {
             Obstacle::Listening | Obstacle::Counting => "ask again in a moment",
@@ -112,7 +114,8 @@ impl StopCheck {
         StopCheck { host: host.to_owned(), counts: FreshCounts::default() }
     }
 
-    /// `None`: it may stop. So may a host that is down already, and one that the map does not have.
+    /// Checks the next map. Returns `None` if the host may stop, which includes a host that is already down
+    /// or is not in the map.
     pub fn step(&mut self, map: &pb::ClusterMapReply) -> Option<Obstacle> {
         let host = &self.host;
         let has_stores = map.stores.iter().any(|store| store.alive && store.host == *host);
@@ -130,7 +133,8 @@ impl StopCheck {
     }
 }
 
-/// Why files may be unreadable while a host is down that may stop, because waiting would not help them.
+/// Returns a warning if files may be unreadable while `host` is down, even though it may stop because waiting
+/// would not help those files.
 pub fn cost_of_stopping(map: &pb::ClusterMapReply, host: &str) -> Option<String> {
     let safety = Safety::of(map);
     let mut disks = needed_disks(map);
@@ -153,7 +157,8 @@ pub fn is_known(map: &pb::ClusterMapReply, host: &str) -> bool {
         || map.block_services.iter().any(|disk| is_on(disk, host))
 }
 
-/// The counts of the shards are some seconds old. So a map without an obstacle counts only once a later one confirms it.
+/// Waits for fresh span counts. The shards' counts are a few seconds old, so a map without an obstacle is
+/// trusted only once a later map confirms it.
 #[derive(Debug, Default)]
 struct FreshCounts {
     clear_since: Option<Time>,
@@ -174,7 +179,7 @@ fn listening(map: &pb::ClusterMapReply) -> Option<Obstacle> {
     (map.listening || map.suspects_cut).then_some(Obstacle::Listening)
 }
 
-/// Whether a voter can stand in for another one at once.
+/// Returns whether the voter on `store` can immediately take over from another voter.
 fn is_fit(view: &View<'_>, place: &pb::GroupPlace, store: u64) -> bool {
     let serves = view.store(store).is_some_and(|store| store.alive && store.unchecked == 0);
     place.alive && serves && place.voters.contains(&store) && has_caught_up(place, store)
@@ -184,7 +189,8 @@ fn is_store_on(view: &View<'_>, store: u64, host: &str) -> bool {
     view.store(store).is_some_and(|store| store.host == host)
 }
 
-/// The groups that would lose their majority with `host`, although they are meant to survive that.
+/// Returns an obstacle if groups would lose their majority without `host`, although they are meant to survive
+/// that.
 fn without_quorum(map: &pb::ClusterMapReply, host: &str) -> Option<Obstacle> {
     let view = View::new(map);
     let elsewhere = |stores: &[u64]| -> Vec<u64> {
@@ -214,7 +220,7 @@ fn without_quorum(map: &pb::ClusterMapReply, host: &str) -> Option<Obstacle> {
     Some(Obstacle::Cut { from: cut.from.clone(), to: cut.to.clone() })
 }
 
-/// Why files might be unreadable without the disks of `host`.
+/// Returns an obstacle if files might be unreadable without the disks of `host`.
 fn without_blocks(
     map: &pb::ClusterMapReply,
     host: &str,
@@ -232,7 +238,7 @@ fn without_blocks(
     missing(map, &disks).or(exposure)
 }
 
-/// Files that are exposed although the disks allow better.
+/// Returns an obstacle if files are exposed (depend on one failure domain) although the disks allow better.
 fn exposure(map: &pb::ClusterMapReply, safety: &Safety) -> Option<Obstacle> {
     if let Err(Unknown::Shards(_)) = safety.spare {
         return Some(Obstacle::Counting);
@@ -248,7 +254,8 @@ fn exposure(map: &pb::ClusterMapReply, safety: &Safety) -> Option<Obstacle> {
     safety::exposed(map).map(|text| Obstacle::Exposed { text, spans })
 }
 
-/// The disks that may have blocks of files. Buckets stay when a host stops.
+/// Returns the disks that may hold blocks of files. Buckets are excluded, because they stay available when a
+/// host stops.
 fn needed_disks(map: &pb::ClusterMapReply) -> Vec<&pb::BlockServiceInfo> {
     let empty = emptying(map).into_iter().filter(|(_, state)| *state == Emptying::Empty);
     let empty: BTreeSet<u64> = empty.map(|(disk, _)| disk.id).collect();
@@ -269,7 +276,8 @@ fn missing(map: &pb::ClusterMapReply, disks: &[&pb::BlockServiceInfo]) -> Option
     Some(Obstacle::Disks { first, count: disks.len() as u64, spans_left: left.reduce(u64::saturating_add) })
 }
 
-/// Block services of 0.2.0 name no host. As a rule it is their failure domain.
+/// Returns whether `disk` is on `host`. Block services of 0.2.0 report no host, so their failure domain is
+/// used, which is usually the host's name.
 fn is_on(disk: &pb::BlockServiceInfo, host: &str) -> bool {
     let own = if disk.host.is_empty() { &disk.failure_domain } else { &disk.host };
     !flags::is_bucket(disk.flags) && own == host

@@ -1,4 +1,4 @@
-//! The cluster at a glance: its health, who gets in, its space, its transactions.
+//! A summary of the cluster: its health, access control, space and transactions.
 
 use std::time::Duration;
 
@@ -10,20 +10,20 @@ use serde::Serialize;
 
 use crate::{BlockServiceCounts, CanLose, CanStore, Group, Host, MILLISECOND, ShardCounts};
 
-/// What `/api/v1/status` answers.
+/// The response of `/api/v1/status`.
 #[derive(Debug, Serialize)]
 #[non_exhaustive]
 pub struct Summary {
     pub version: &'static str,
     pub cluster_id: String,
     pub created_at_ns: u64,
-    /// Nanoseconds do not fit into JavaScript's numbers.
+    /// The creation time in milliseconds, because nanoseconds do not fit into JavaScript's numbers.
     pub created_at_ms: u64,
     pub uptime_ms: u64,
     /// The number of replicas that every group should have.
     pub replicas: u32,
     pub health: Health,
-    /// Null while the registry has no leader.
+    /// The failures that the cluster can survive. Null while the registry has no leader.
     pub can_lose: Option<CanLose>,
     pub access: Access,
     pub registry: Leader,
@@ -31,22 +31,24 @@ pub struct Summary {
     pub shard_counts: ShardCounts,
     pub block_service_counts: BlockServiceCounts,
     pub total: Space,
-    /// Null if large files go to a bucket.
+    /// The free space for large files. Null if large files go to a bucket.
     pub can_store: Option<CanStore>,
     pub classes: Vec<Class>,
     pub failure_domains: Vec<FailureDomain>,
     pub crossdir: Crossdir,
 }
 
-/// Who gets in. In [`Status`](crate::Status), `closed` is always known, and the counts are null if the registry is of an earlier version.
+/// The state of access control. In [`Status`](crate::Status), `closed` is always known, and the counts are
+/// null if the registry runs an earlier version.
 #[derive(Debug, Serialize)]
 pub struct Access<Closed = Option<bool>, Count = u32> {
-    /// False if the cluster answers everybody. Null if that is not known here, and there is no leader to ask.
+    /// Whether the cluster requires a login. Null if this shuckle does not know, and there is no leader to
+    /// query.
     pub closed: Closed,
     pub users: Count,
-    /// Of new hosts, that can still be used.
+    /// Number of invitations for new hosts that can still be used.
     pub invitations: Count,
-    /// Connections over which programs on other hosts ask the leader of the registry in plain text.
+    /// Number of plain-text connections from programs on other hosts to the registry's leader.
     pub plain_connections: Count,
 }
 
@@ -55,19 +57,20 @@ pub struct Access<Closed = Option<bool>, Count = u32> {
 pub struct Leader {
     /// True if this shuckle leads.
     pub here: bool,
-    /// HOST:PORT of the leader if it is another shuckle. Empty if this one leads, or none.
+    /// HOST:PORT of the leader if it is another shuckle. Empty if this shuckle leads, or there is no leader.
     pub leader: String,
-    /// If this is not empty, there is no leader to ask, and the rest was known before.
+    /// The reason why no leader can be queried, or empty. If it is not empty, the rest of the summary is the
+    /// last known state.
     pub trouble: String,
 }
 
 #[derive(Debug, Serialize)]
 pub struct Health {
-    /// "healthy", "degraded" (something needs attention) or "unavailable".
+    /// One of "healthy", "degraded" (something needs attention) and "unavailable".
     pub state: &'static str,
-    /// The same as 0, 1 or 2.
+    /// `state` as a number: 0 for healthy, 1 for degraded and 2 for unavailable.
     pub level: u8,
-    /// Worst first.
+    /// The reasons why the cluster is not healthy, worst first.
     pub reasons: Vec<Reason>,
 }
 
@@ -97,13 +100,14 @@ pub struct FailureDomain {
     pub space: Space,
 }
 
-/// Disks and their space. A lost or stale disk counts as a full one of the size of what it holds.
+/// A set of disks and their space. A lost or stale disk counts as a full disk whose capacity equals the data
+/// that it holds.
 #[derive(Debug, Serialize)]
 pub struct Space {
     pub block_services: u32,
-    /// Disks that are neither down nor lost.
+    /// Number of disks that are neither down nor lost.
     pub alive: u32,
-    /// Disks that take new blocks.
+    /// Number of disks that accept new blocks.
     pub writable: u32,
     pub capacity_bytes: u64,
     pub available_bytes: u64,
@@ -127,7 +131,7 @@ impl From<Capacity> for Space {
 
 #[derive(Debug, Serialize)]
 pub struct Crossdir {
-    /// Empty if none has registered.
+    /// The address of the coordinator's leader. Empty if no coordinator has registered.
     pub address: String,
     pub alive: bool,
     pub transactions: u32,
@@ -142,12 +146,12 @@ pub struct Transaction {
     pub started_at_ns: u64,
     pub started_at_ms: u64,
     pub age_ms: u64,
-    /// What it does or waits for.
+    /// The step that the transaction is executing or waiting for.
     pub step: String,
 }
 
 impl Summary {
-    /// As a shuckle that has run for `uptime` reports it.
+    /// Builds the summary as reported by a shuckle that has been running for `uptime`.
     pub fn of(
         map: &pb::ClusterMapReply,
         cluster: ClusterId,
@@ -173,7 +177,7 @@ impl Summary {
             health: if is_current {
                 health(summary.state, summary.reasons)
             } else {
-                // Earlier problems say nothing about the present.
+                // The map is stale, so report only the missing leader instead of its old problems.
                 let state = State::Unavailable;
                 let text = registry.trouble.clone();
                 health(state, vec![eggs_shuckle_core::Reason::of(Kind::NoLeader, state, text)])
@@ -205,7 +209,7 @@ impl Summary {
 fn access(map: &pb::ClusterMapReply, is_current: bool) -> Access {
     let closed = match (&map.access, is_current) {
         (Some(access), _) => Some(access.closed),
-        // The leader is of an earlier version, to which all clusters are open.
+        // The leader runs an earlier version, in which all clusters are open.
         (None, true) => Some(false),
         (None, false) => None,
     };

@@ -1,16 +1,16 @@
-//! Questions about groups and access that the cluster map answers.
+//! Queries about groups and access control on the cluster map.
 
 use eggs_proto::{GroupId, pb};
 use eggs_shuckle_core::groups_of;
 pub use eggs_shuckle_core::{View, same_set};
 
-/// The shards, the coordinator and the registry.
+/// Returns the ids of all groups: the shards, the coordinator and the registry.
 pub fn all_groups() -> impl Iterator<Item = GroupId> {
     use pb::StoreKind::{StoreCrossdir, StoreShard, StoreShuckle};
     [StoreShard, StoreCrossdir, StoreShuckle].into_iter().flat_map(groups_of)
 }
 
-/// Whether the cluster answers only those with a login.
+/// Returns whether the cluster requires a login.
 pub fn is_closed(map: &pb::ClusterMapReply) -> bool {
     map.access.as_ref().is_some_and(|access| access.closed)
 }

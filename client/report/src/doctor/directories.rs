@@ -1,7 +1,7 @@
 //! Finds directories below `/` with policies that the disks cannot meet.
 //!
-//! No service lists the policies on how files are stored, so this looks into the directories that are nearest to `/`, where people
-//! set them. It stops after a while: a large tree would take hours.
+//! No service lists the storage policies, so this searches the directories nearest to `/`, where users
+//! usually set them. The search has a time limit, because a large tree would take hours.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,21 +19,22 @@ use super::finding::{named, note, problem};
 
 /// How long the search may take.
 const SEARCH_MAX: Duration = Duration::from_secs(3);
-/// A directory whose shard is away must not use up the time of all others.
+/// Timeout for listing one directory, so that a directory whose shard is offline does not use up the whole
+/// search time.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
-/// Directories that are looked into.
+/// Maximum number of directories that are searched.
 const DIRECTORIES_MAX: usize = 1000;
-/// Names that are read of each.
+/// Maximum number of names that are read from each directory.
 const NAMES_MAX: u32 = 1000;
 
 #[derive(Debug, Clone)]
 pub struct PolicyDirectory {
     pub directory: InodeId,
-    /// Without the slash at the end, so that of `/` is empty.
+    /// The directory's path without a trailing slash, so it is empty for `/`.
     path: Vec<u8>,
-    /// Those that hold there.
+    /// The effective policies of the directory.
     pub policies: Policies,
-    /// Whether it has a policy of its own on how files are stored.
+    /// Whether the directory sets a storage policy of its own.
     has_own: bool,
 }
 
@@ -47,13 +48,14 @@ impl PolicyDirectory {
         }
     }
 
-    /// Its path, for people.
+    /// Returns the directory's human-readable path.
     pub fn shown(&self) -> String {
         if self.path.is_empty() { "/".to_owned() } else { escape(&self.path) }
     }
 }
 
-/// The directories below `/` that have policies of their own on how files are stored. `root`: the policies of `/`.
+/// Returns the directories below `/` that set storage policies of their own. `root` holds the policies of
+/// `/`.
 pub async fn search(client: &Client, root: &Policies) -> Vec<PolicyDirectory> {
     let enter = |place| async move {
         let below = directories_in(client, place).await;
@@ -62,12 +64,13 @@ pub async fn search(client: &Client, root: &Policies) -> Vec<PolicyDirectory> {
     let top = vec![PolicyDirectory::root(root)];
     let mut found = Vec::new();
     let walk = walk_levels(top, DIRECTORIES_MAX, enter, |_, with_own| found.extend(with_own));
-    // What is found until then is the result.
+    // On a timeout, return what has been found so far.
     let _ = tokio::time::timeout(SEARCH_MAX, walk).await;
     found
 }
 
-/// Empty if the directory cannot be read: other findings say why.
+/// Returns the subdirectories of `above`. Returns none if it cannot be read, since other findings report the
+/// cause.
 async fn directories_in(client: &Client, above: PolicyDirectory) -> Vec<PolicyDirectory> {
     let options = ListOptions { attributes: true, page: NAMES_MAX, ..ListOptions::default() };
     let mut listing = client.list_inode(above.directory, options);
@@ -87,7 +90,8 @@ async fn directories_in(client: &Client, above: PolicyDirectory) -> Vec<PolicyDi
     places.collect()
 }
 
-/// What the policies of these directories need and the cluster does not have. What `/` lacks, too, is left out.
+/// Returns findings for policies of these directories that the disks cannot meet. Shortages that also affect
+/// `/` are left out.
 pub fn find(places: &[PolicyDirectory], root: &Policies, disks: &[BlockServiceInfo]) -> Vec<Finding> {
     let said = shortages(root, disks);
     let mut lacking: BTreeMap<String, Vec<String>> = BTreeMap::new();
@@ -109,7 +113,7 @@ pub fn find(places: &[PolicyDirectory], root: &Policies, disks: &[BlockServiceIn
     found.collect()
 }
 
-/// What the policies of `/` need and the disks do not offer.
+/// Returns findings for policies of `/` that the disks cannot meet.
 pub fn find_at_root(root: &Policies, disks: &[BlockServiceInfo]) -> Vec<Finding> {
     let found = shortages(root, disks).into_iter().map(|shortage| {
         let text = shortage.to_string();
@@ -151,7 +155,7 @@ mod tests {
         let found = find(&[place("/w/h", CLASS_HDD), place("/v", CLASS_HDD)], &root, &disks);
         let what: Vec<&str> = found.iter().map(|finding| finding.text.as_str()).collect();
         assert!(what.len() == 2 && what[0].starts_with("/v, /w/h: 4+2 needs 6 HDD disks"), "{what:?}");
-        // Those of `/` lack the same, and are named anyway.
+        // The policies of `/` have the same shortage, which is already reported for `/`.
         assert!(find(&[place("/f", CLASS_FLASH)], &root, &disks[..1]).is_empty());
     }
 }

@@ -16,9 +16,9 @@ pub struct Finding {
     /// The part of the cluster, as in "disks"; "health" for the cluster as a whole.
     pub about: &'static str,
     pub what: String,
-    /// What to do. Lines that begin with blanks are commands.
+    /// Advice on what to do. Indented lines are commands.
     pub advice: String,
-    /// The cluster works, but perhaps not as it should.
+    /// Whether this is only a note: the cluster works, but perhaps not as it should.
     #[serde(skip)]
     pub is_note: bool,
 }
@@ -71,7 +71,7 @@ fn about(kind: Kind) -> &'static str {
     }
 }
 
-/// The names in their order, each once. If there are many, the rest is counted.
+/// Joins the names, sorted and deduplicated. Names beyond `NAMED_MAX` are only counted.
 pub fn named(names: impl IntoIterator<Item = impl Into<String>>) -> String {
     let names: BTreeSet<String> = names.into_iter().map(Into::into).collect();
     let more = names.len().saturating_sub(NAMED_MAX);

@@ -1,4 +1,4 @@
-//! Asks every service from this machine, to see whether it can be reached and which version it has.
+//! Probes every service from this machine, to see whether it is reachable and which version it runs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -8,29 +8,31 @@ use futures_util::StreamExt as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-/// Services on the same network answer in a moment.
+/// Timeout of one probe. Services on the same network reply quickly.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
 const AT_ONCE: usize = 32;
-/// The most bytes of the metrics that are read. The version is among the first ones, and services with many disks have
-/// many.
+/// Maximum number of bytes of the metrics that are read. The version is among the first metrics, and services
+/// with many disks have many metrics.
 const BYTES_MAX: u64 = 4 << 20;
 const VERSION: &str = "eggs_build_info{version=\"";
 const LEADS: &str = "eggs_shuckle_leader{";
-/// 0.1.0 does not describe its metrics. That tells it from 0.2.0, whose programs also call themselves 0.1.0.
+/// The help line of the version metric, which 0.1.0 does not emit. It distinguishes 0.1.0 from 0.2.0, whose
+/// programs also report the version 0.1.0.
 const DESCRIBED: &str = "# HELP eggs_build_info ";
 
-/// What the services said.
+/// Results of probing all services.
 #[derive(Debug, Default)]
 pub struct Probed {
-    /// By address.
+    /// The version of each service that replied, by address.
     pub versions: BTreeMap<String, String>,
     /// The addresses of services that run 0.1.0.
     pub earlier: BTreeSet<String>,
-    /// Why the others did not answer.
+    /// The error for each service that did not reply, by address.
     pub silent: BTreeMap<String, String>,
 }
 
-/// Asks the services that the registry hears. The others are reported anyway.
+/// Probes the services that the registry considers alive. The remaining services are already reported by
+/// other findings.
 pub async fn all(map: &pb::ClusterMapReply) -> Probed {
     let stores = map.stores.iter().filter(|store| store.alive).map(|store| &store.address);
     let disks = map.block_services.iter().filter(|disk| disk.flags & (flags::STALE | flags::LOST) == 0);
@@ -57,13 +59,13 @@ pub async fn all(map: &pb::ClusterMapReply) -> Probed {
 
 pub struct Answer {
     version: String,
-    /// It runs 0.1.0.
+    /// Whether the service runs 0.1.0.
     is_earlier: bool,
-    /// Of a registry: whether it leads.
+    /// Whether the service is the registry's leader, or `None` if it is not a registry.
     pub leads: Option<bool>,
 }
 
-/// The error says why no service of EggsFS has answered.
+/// Probes the service at `address`, with a timeout. The error says why no EggsFS service replied.
 pub async fn ask_in_time(address: &str) -> Result<Answer, String> {
     let answer = tokio::time::timeout(ANSWER_MAX, ask(address)).await.map_err(|_| "no answer")?;
     answer.map_err(|error| eggs_trees::posix_words(&error))
@@ -91,7 +93,7 @@ mod tests {
 
     use super::*;
 
-    /// The address of a port that gives this answer to its first request.
+    /// Starts a listener that sends `answer` in reply to its first request, and returns its address.
     async fn port(answer: &'static str) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();

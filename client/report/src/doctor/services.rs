@@ -1,4 +1,4 @@
-//! Findings from the answers of services: which ones this machine cannot reach, their versions, and whether an
+//! Findings from the service probes: which services this machine cannot reach, their versions, and whether an
 //! open cluster can be closed.
 
 use std::collections::BTreeSet;
@@ -13,7 +13,8 @@ use super::probe::Probed;
 use super::upgrade;
 use crate::view::is_closed;
 
-/// `shuckle`: the addresses that were asked.
+/// Returns the findings for the probe results. `shuckle` lists the registry addresses that were used, for the
+/// suggested commands.
 pub fn find(map: &ClusterMapReply, probed: &Probed, shuckle: &[String]) -> Vec<Finding> {
     let mut found = Vec::new();
     for (address, why) in &probed.silent {

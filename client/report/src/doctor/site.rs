@@ -1,11 +1,12 @@
-//! Fits advice to the way in which the hosts run. The registry's advice is for five services under systemd, and for `eggsctl up`.
+//! Adapts advice to the way the hosts are deployed. The registry's advice assumes five services under
+//! systemd, or `eggsctl up`.
 
 use eggs_proto::address::{host, is_local};
 use eggs_proto::{flags, pb};
 use eggs_shuckle_core::Kind;
 use eggs_shuckle_core::findings::Finding;
 
-/// The image sets this.
+/// Environment variable that the container image sets.
 const IN_CONTAINER: &str = "EGGS_IN_CONTAINER";
 const PAGE: &str = "docs/operate/containers.md";
 
@@ -24,7 +25,8 @@ impl Site {
         Site::judge(map, std::env::var_os(IN_CONTAINER).is_some())
     }
 
-    /// Pods are known by their addresses, so their advice is also given outside Kubernetes.
+    /// Detects the kind of deployment. Pods are recognized by their addresses, so the advice for pods is also
+    /// given when this command runs outside Kubernetes.
     fn judge(map: &pb::ClusterMapReply, is_in_container: bool) -> Site {
         let addresses = || map.stores.iter().map(|store| store.address.as_str());
         let is_pod = |address: &str| host(address).split('.').skip(2).any(|label| label == "svc");
@@ -58,7 +60,8 @@ impl Site {
         finding.advice = advice;
     }
 
-    /// In place of advice that needs systemd, /etc/eggsfs or root. A host that starts with empty volumes joins by itself.
+    /// Returns a replacement for advice that needs systemd, /etc/eggsfs or root. A host that starts with
+    /// empty volumes joins by itself.
     fn advice_in_containers(self, map: &pb::ClusterMapReply, finding: &Finding) -> Option<String> {
         let (unit, look) = match self {
             Site::Pods => ("pod", "`kubectl describe pod` and `kubectl logs`"),
@@ -68,11 +71,13 @@ impl Site {
             flags::is_bucket(disk.flags) && finding.disks.iter().any(|id| id.0 == disk.id)
         };
         let ids = finding.disks.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ");
-        // Two findings may advise this. With --host in place of the ids, the second run would remove the host's new disks.
+        // Name the disks by id, because two findings may give this advice. With --host in place of the ids,
+        // the second run would remove the host's new disks.
         let rebuild = format!("  eggsctl disk remove --yes --wait {ids}\n  eggsctl disk forget {ids}");
         let are_disks_gone = !map.block_services.iter().any(|disk| flags::readable(disk.flags));
         Some(match finding.kind {
-            // Without a command, the host runs again and gets its replicas back.
+            // A finding without a command means that the host is running again and is getting its replicas
+            // back.
             Kind::HostDown if finding.command.is_some() => format!(
                 "bring its {unit} back: it catches up by itself. {look} say why it does not run\n\
                  if its volumes are gone permanently, start it with new ones, and run `eggsctl doctor` again ({PAGE})"
@@ -111,7 +116,7 @@ mod tests {
 
     use super::*;
 
-    /// Host a is down, and b has lost its volumes.
+    /// Returns a map in which host a is down, and host b has lost its volumes.
     fn troubled(domain: &str) -> pb::ClusterMapReply {
         let mut map = eggs_report_fixture::map();
         for store in &mut map.stores {

@@ -1,5 +1,5 @@
-//! Large files that were begun and are not finished. They take space until they expire, or until
-//! `rm --unfinished`.
+//! Reports large files whose writing was started but not finished. They take space until they expire, or
+//! until `rm --unfinished`.
 
 use eggs_proto::Time;
 use eggs_shuckle_core::repairs::bytes as size;
@@ -8,7 +8,7 @@ use eggs_trees::path::escape;
 
 const NAMED_MAX: usize = 6;
 
-/// What to do about unfinished files.
+/// Advice about unfinished files.
 pub const ADVICE: &str = "they are removed after this time, unless the same command is run again. \
                           `eggsctl rm --unfinished PATH` removes one now, on the host and for the user that started it";
 

@@ -1,4 +1,5 @@
-//! Finds hosts that keep the cluster below today's level: those that run 0.1.0, and those with a store of a later release.
+//! Finds hosts that keep the cluster below the current feature level: hosts that run 0.1.0, and hosts with a
+//! store of a later release that is still too old.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +12,7 @@ use eggs_shuckle_core::findings::{Finding, Severity};
 use super::finding::named;
 use super::probe::Probed;
 
-/// Each level, and what the cluster lacks below it.
+/// Each feature level, with what the cluster lacks below that level.
 const LEVELS: [(u32, &str); 5] = [
     (LEVEL_PAST, "the cluster has only the features of that version, and cannot be closed"),
     (LEVEL_PLACEHOLDERS, "each file created through a mount leaves an empty version in the history"),
@@ -21,7 +22,8 @@ const LEVELS: [(u32, &str); 5] = [
 ];
 const _: () = assert!(matches!(LEVELS, [.., (LEVEL, _)]), "a new level needs a row of its own");
 
-/// Names the hosts of the oldest version. A problem if other services are upgraded already. Before an upgrade begins, it is a note.
+/// Returns a finding that names the hosts with the oldest version. The finding is a problem if other services
+/// are already upgraded, and only a note before the upgrade begins.
 pub fn find(map: &ClusterMapReply, probed: &Probed) -> Option<Finding> {
     let mut levels = LEVELS.into_iter().map(|(level, lack)| (level, lack, earlier_hosts(map, probed, level)));
     let (level, lack, earlier) = levels.find(|(.., earlier)| !earlier.is_empty())?;
@@ -32,12 +34,14 @@ pub fn find(map: &ClusterMapReply, probed: &Probed) -> Option<Finding> {
     Some(Finding::new(Kind::EarlierVersion, severity, what, advice))
 }
 
-/// Whether all hosts have left 0.1.0. Until then, the registry refuses to close the cluster.
+/// Returns whether all hosts have been upgraded from 0.1.0. Until then, the registry refuses to close the
+/// cluster.
 pub fn is_finished(map: &ClusterMapReply, probed: &Probed) -> bool {
     map.level >= LEVEL_PAST && earlier_hosts(map, probed, LEVEL_PAST).is_empty()
 }
 
-/// Stores report their level, but a registry of 0.1.0 does not pass it on. Then their answers show it.
+/// Returns whether `store` is below `level`. Stores report their level, but a 0.1.0 registry does not pass it
+/// on. In that case the probe results are used.
 fn is_earlier(map: &ClusterMapReply, probed: &Probed, store: &StoreInfo, level: u32) -> bool {
     let has_level = map.access.is_some() && store.last_seen != 0;
     has_level && store.level < level || probed.earlier.contains(&store.address)
@@ -46,12 +50,12 @@ fn is_earlier(map: &ClusterMapReply, probed: &Probed, store: &StoreInfo, level: 
 fn earlier_hosts(map: &ClusterMapReply, probed: &Probed, level: u32) -> BTreeSet<String> {
     let stores = map.stores.iter().filter(|store| store.alive && is_earlier(map, probed, store, level));
     let stores = stores.map(|store| store.host.clone());
-    // The map has no level of block services.
+    // The map does not contain the level of block services, so use the probe results.
     let disks = map.block_services.iter().filter(|disk| probed.earlier.contains(&disk.address));
     stores.chain(disks.map(|disk| host_at(map, &disk.address))).collect()
 }
 
-/// The name of the host at an address. If several hosts share it, the address stands for the name.
+/// Returns the name of the host at an address, or the address itself if several hosts share it.
 fn host_at(map: &ClusterMapReply, address: &str) -> String {
     let stores = map.stores.iter().filter(|store| host(&store.address) == host(address));
     let names: BTreeSet<&str> = stores.map(|store| store.host.as_str()).collect();
@@ -67,7 +71,7 @@ mod tests {
 
     use super::*;
 
-    /// Hosts a and b, each with a store and a disk, after the upgrade.
+    /// Returns a map with hosts a and b, each with a store and a disk, after the upgrade.
     fn upgraded() -> ClusterMapReply {
         let hosts = [("a", "10.0.0.1"), ("b", "10.0.0.2")];
         let stores = hosts.map(|(name, ip)| StoreInfo {
@@ -97,7 +101,7 @@ mod tests {
     fn a_host_of_an_earlier_version_is_named() {
         let mut map = upgraded();
         assert!(find(&map, &probed(&[])).is_none() && is_finished(&map, &probed(&[])));
-        // Only its block service is old.
+        // Only the block service of host b is old.
         let found = find(&map, &probed(&["10.0.0.2:5003"])).unwrap();
         assert_eq!((found.text.as_str(), found.is_note()), ("hosts that run an earlier version: b", false));
         assert!(!is_finished(&map, &probed(&["10.0.0.2:5003"])));

@@ -9,11 +9,13 @@ use futures_util::StreamExt as _;
 use super::directories::PolicyDirectory;
 use super::finding::problem;
 
-/// A trial file may be a whole span long.
+/// Maximum number of concurrent trial files. It is small because a trial file may be as large as a whole
+/// span.
 const AT_ONCE: usize = 4;
 const ADVICE: &str = "check the other problems, `eggsctl disk ls` and the logs of the hosts";
 
-/// Returns the layouts that work, and the problems of the others. Each layout is tried in the first directory that has it.
+/// Returns the layouts that work, and a problem for each layout that fails. Each layout is tried in the first
+/// directory that uses it.
 pub async fn try_layouts(client: &Client, places: &[PolicyDirectory]) -> (Vec<String>, Vec<Finding>) {
     let mut worked = Vec::new();
     let mut problems = Vec::new();
@@ -56,7 +58,8 @@ pub async fn try_layouts(client: &Client, places: &[PolicyDirectory]) -> (Vec<St
     (worked, problems)
 }
 
-/// Returns the name of the layout that the file got. The error says what went wrong, and what to do.
+/// Stores and verifies one trial file, and returns the name of the layout that it got. The error holds what
+/// went wrong and the advice.
 async fn try_file(
     client: &Client,
     directory: &Directory,

@@ -1,10 +1,12 @@
-//! Loans between shards: each one that a borrower needs exists (LN-1), and no others stay (LN-2).
+//! Checks loans between shards: every loan that a borrower needs exists (LN-1), and no other loans remain
+//! (LN-2).
 //!
-//! The survey finds the loans that only one side knows. In a busy cluster, most of those were made or returned meanwhile. No pause is
-//! needed to tell them apart, because the state of a loan only moves from pending over needed to over: a loan that is absent between two
-//! looks that find it needed is missing, and one that is over can be returned at any time.
+//! The survey finds the loans that are recorded on only one side. In a busy cluster, most of them were simply
+//! created or returned during the survey. No pause is needed to tell the cases apart, because a loan's state
+//! only moves from pending to needed to over. A loan that is absent between two checks that both find it
+//! needed is missing, and a loan that is over can be returned at any time.
 //!
-//! After `recover` a shard may lack loans, and purges no file until all were made again.
+//! After `recover`, a shard may be missing loans, and purges no files until all of them have been restored.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,34 +24,35 @@ use crate::upkeep::Upkeep;
 
 const REQUESTS_IN_FLIGHT: usize = 16;
 
-/// What [`Client::fsck_with_loans`] has found of shared contents. A file that uses bytes of another one has a *loan* of it.
+/// Results of checking shared contents in [`Client::fsck_with_loans`]. A file that uses bytes of another file
+/// has a *loan* of that file.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct FsckLoans {
-    /// Purged files that stay because others use their bytes.
+    /// Number of purged files that are kept because other files use their bytes.
     pub nameless_files: u64,
-    /// Loans that no file needed any more.
+    /// Number of loans that were released because no file needed them.
     pub returned: u64,
-    /// Loans that were missing, and were made again.
+    /// Number of missing loans that were restored.
     pub restored: u64,
 }
 
-/// What has become of a loan that only one side knew.
+/// The outcome of checking a loan that was recorded on only one side.
 #[derive(Debug)]
 enum Verdict {
     Right,
     Returned,
     Restored,
-    /// It is missing, and this user may not make it.
+    /// The loan is missing, and this user is not allowed to restore it.
     Missing,
     LenderGone,
 }
 
-/// The part of one fsck that is about loans.
+/// State of the loan check in one fsck run.
 pub(super) struct LoanCheck<'a> {
     client: &'a Client,
     upkeep: Upkeep,
-    /// The shards that may lack loans, and since when.
+    /// The shards that may be missing loans, each with the time since when.
     unsure: BTreeMap<ShardId, u64>,
     /// The shards that have nameless files without loans.
     pub unlent: BTreeSet<ShardId>,
@@ -59,7 +62,8 @@ pub(super) struct LoanCheck<'a> {
 }
 
 impl<'a> LoanCheck<'a> {
-    /// Call this before the survey: only borrowers that are read after a shard's recovery tell all that it has lost.
+    /// Starts the loan check. Call this before the survey, because only borrowers that are read after a
+    /// shard's recovery reveal every loan that the shard has lost.
     pub async fn begin(client: &'a Client) -> Result<LoanCheck<'a>> {
         let asked = stream::iter(ShardId::all()).map(|shard| async move {
             let page =
@@ -74,7 +78,7 @@ impl<'a> LoanCheck<'a> {
         Ok(LoanCheck { client, upkeep, unsure, unlent: BTreeSet::new(), is_whole: true, counts })
     }
 
-    /// Looks again at loans that only one side knew, and mends them.
+    /// Rechecks and repairs the loans that were recorded on only one side.
     pub async fn mend(&mut self, differences: Vec<Difference>, report: &mut FsckReport) -> Result<()> {
         let this = &*self;
         let looks = stream::iter(differences.clone()).map(|loan| this.mend_one(loan.parent, loan.child));
@@ -86,7 +90,7 @@ impl<'a> LoanCheck<'a> {
             self.counts.restored += u64::from(matches!(verdict, Verdict::Restored));
             self.is_whole &= !matches!(verdict, Verdict::Missing);
             let wrong = match verdict {
-                // After `recover` this is expected.
+                // Missing loans are expected after `recover`, and are only reported otherwise.
                 Verdict::Restored if self.unsure.is_empty() => {
                     "which had no loan for it; the loan was made again"
                 }
@@ -130,7 +134,7 @@ impl<'a> LoanCheck<'a> {
             Some(_) => return Err(ClientError::other_reply("lend")),
         };
         match (self.state(loan).await?, verdict) {
-            // The janitor had returned it.
+            // The janitor had already returned the loan.
             (LoanState::Over, _) => self.give_back(shard, vec![loan]).await.map(|_| Verdict::Right),
             (LoanState::Pending, Verdict::LenderGone) => Ok(Verdict::Right),
             (_, verdict) => Ok(verdict),
@@ -147,7 +151,7 @@ impl<'a> LoanCheck<'a> {
         if_allowed(self.upkeep.return_loans(shard, pb::ReturnLoans { loans }).await)
     }
 
-    /// Lets recovered shards purge files again, beginning with those that have waited for it.
+    /// Allows recovered shards to purge files again, and purges the files that were waiting for this check.
     pub async fn end(mut self, report: &mut FsckReport) -> Result<FsckLoans> {
         for (&shard, &unsure_since) in &self.unsure {
             let trust = write_op::Op::TrustLoans(pb::TrustLoans { unsure_since });
@@ -185,7 +189,7 @@ impl<'a> LoanCheck<'a> {
     }
 }
 
-/// `None`: this user may only check.
+/// Maps a permission error to `None`, which means that this user may check but not repair.
 fn if_allowed<T>(result: Result<T>) -> Result<Option<T>> {
     match result {
         Err(error) if error.refusal() == Some(Refusal::PermissionDenied) => Ok(None),

@@ -1,4 +1,4 @@
-//! Names that lead to directories: which of them look wrong, and the paths that findings are shown with.
+//! Finds suspicious names of directories, and builds the paths shown in findings.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,11 +13,11 @@ use crate::Client;
 use crate::error::Result;
 use crate::types::Entry;
 
-/// Directories, by the one in which names that lead to them are looked for.
+/// Maps each directory to be listed to the child directories whose names are searched for in it.
 type Places = BTreeMap<InodeId, BTreeSet<InodeId>>;
 
 impl Client {
-    /// What may be wrong where directories and names do not say the same.
+    /// Turns mismatches between directory owners and directory entries into suspicions.
     pub(super) async fn suspect(&self, differences: Vec<Difference>) -> Result<Vec<Suspicion>> {
         let mut unnamed = Vec::new();
         let mut places = Places::new();
@@ -25,7 +25,8 @@ impl Client {
             if surplus > 0 {
                 unnamed.push(child);
             }
-            // Also one without a name: if it was made after the pass had listed its parent, it has one now.
+            // Search for unnamed directories too: a directory that was created after the pass listed its
+            // parent has a name by now.
             places.entry(parent).or_default().insert(child);
         }
         let mut names = self.names(places).await?;
@@ -50,7 +51,7 @@ impl Client {
         Ok(suspicions)
     }
 
-    /// The names that lead to directories, by directory.
+    /// Finds the names that point to the given directories, grouped by target directory.
     async fn names(&self, places: Places) -> Result<BTreeMap<InodeId, Vec<Edge>>> {
         let mut lists = stream::iter(places)
             .map(|(directory, children)| self.names_for(directory, children))
@@ -64,7 +65,8 @@ impl Client {
         Ok(names)
     }
 
-    /// The names in a directory that lead to these children. None if it cannot be listed, which is a finding of its own.
+    /// Returns the names in `directory` that point to any of `children`. A directory that cannot be listed
+    /// yields no names, and is reported as a separate finding.
     async fn names_for(
         &self,
         directory: InodeId,
@@ -76,7 +78,7 @@ impl Client {
         let see = |page: Vec<Entry>| {
             let found = page.iter().filter(|entry| children.contains(&entry.target));
             for entry in found.take(most - names.len()) {
-                // The name is a part of the reply, and would keep all of it in memory.
+                // Copy the name, because a slice of the reply would keep the whole reply in memory.
                 let name = Bytes::copy_from_slice(&entry.name);
                 names.push((entry.target, Edge { directory, name, created_at: entry.created_at }));
             }
@@ -87,8 +89,9 @@ impl Client {
         }
     }
 
-    /// The path of a directory, by the names that its owners have for it; empty for the root. If no names lead up to the root, or if
-    /// they are too long for a path, it begins with an inode id.
+    /// Returns the path of a directory, built from the names in its chain of owners. The root's path is
+    /// empty. The path begins with an inode id if the names do not lead up to the root, or are too long for a
+    /// path.
     pub(super) async fn path_of(&self, directory: InodeId) -> String {
         let mut at = directory;
         let mut names = Vec::new();
@@ -109,7 +112,7 @@ impl Client {
         path
     }
 
-    /// The path of a name. `paths` has those of the directories that were needed before.
+    /// Returns the path of a name. `paths` caches the directory paths from earlier calls.
     pub(super) async fn path_to(&self, name: &Edge, paths: &mut BTreeMap<InodeId, String>) -> String {
         let directory = match paths.remove(&name.directory) {
             Some(path) => path,
@@ -121,7 +124,7 @@ impl Client {
     }
 }
 
-/// What looks wrong with a directory that has this owner and these names.
+/// Returns the suspicions about a directory that has the given owner and names.
 fn wrong_names(child: InodeId, owner: Option<InodeId>, names: &[Edge]) -> Vec<Suspicion> {
     let elsewhere = names.iter().filter(|name| Some(name.directory) != owner);
     let mut suspicions: Vec<_> = elsewhere.map(|name| Suspicion::WrongOwner(child, name.clone())).collect();
@@ -149,9 +152,9 @@ mod tests {
             let names: Vec<Edge> = names.iter().copied().cloned().collect();
             wrong_names(child, Some(owner), &names)
         };
-        // It was made, or moved there, since the pass looked at it.
+        // The directory was created, or moved there, after the pass checked it.
         assert_eq!(wrong(&[&right]), []);
-        // It was moved away since.
+        // The directory was moved away after the pass checked it.
         assert_eq!(wrong(&[]), []);
         let two = |other: &Edge| Suspicion::TwoNames(child, right.clone(), other.clone());
         assert_eq!(wrong(&[&right, &again]), [two(&again)]);

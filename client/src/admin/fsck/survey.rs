@@ -1,8 +1,9 @@
-//! One pass of fsck over all shards: their own checks of their rows, and every directory that they have.
+//! One fsck pass over all shards. It runs each shard's check of its own rows, and visits every directory.
 //!
-//! The directories are looked at in the order in which the shards' checks name them, not from the root down. Of each one the pass learns
-//! its owner, whether the way up leads to the root, and the directories in it. All that is kept of this are counts, the sums in
-//! [`Edges`], and what looks wrong. So the memory does not depend on the number of directories or on the shape of the tree.
+//! Directories are visited in the order in which the shards' checks return them, not from the root down. For
+//! each directory, the pass finds its owner, whether its chain of owners leads to the root, and its
+//! subdirectories. The pass keeps only counts, the sums in [`Edges`], and suspicions, so memory use does not
+//! depend on the number of directories or on the shape of the tree.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,28 +22,33 @@ use crate::types::{Entry, FsckProgress, FsckReport, ListOptions};
 
 const SHARDS_IN_FLIGHT: usize = 8;
 const CHECK_ROWS: u32 = 10_000;
-/// Directories whose owners are asked for in one request. The shard, and all others of its host, wait while it looks them up.
+/// Maximum number of directories whose owners are fetched in one request. The lookup blocks the shard and all
+/// other shards on its host.
 const OWNERS_AT_ONCE: usize = 1000;
-/// Entries of a page. Pages of [`DIRECTORIES_IN_FLIGHT`] directories of [`SHARDS_IN_FLIGHT`] shards are in memory.
+/// Number of entries per listing page. Pages for [`DIRECTORIES_IN_FLIGHT`] directories on each of
+/// [`SHARDS_IN_FLIGHT`] shards can be in memory together.
 const PAGE_ENTRIES: u32 = 1000;
-/// Owners that are remembered between two pages of a shard's check. Most directories are near their owners.
+/// Maximum number of owners that stay cached between two pages of a shard's check. Most directories are near
+/// their owners.
 const WAYS_MAX: usize = 1 << 16;
-/// Suspicions of a pass that are kept, apart from those in [`Edges`].
+/// Maximum number of suspicions that a pass keeps, not counting the differences in [`Edges`].
 const SUSPICIONS_MAX: usize = 1 << 17;
 
-/// A directory, and its owner. `None`: it is gone, or its shard cannot read its row.
+/// A directory and its owner. The owner is `None` if the directory was deleted or its shard cannot read its
+/// row.
 pub(super) type Owned = (InodeId, Option<InodeId>);
 
-/// What a pass has found so far.
+/// Results of one fsck pass so far.
 pub(super) struct Survey<'a> {
     pub report: FsckReport,
-    /// What directories say of their owners, names of directories, and both sides of loans.
+    /// Compares the owners that directories record with the names that point to them, and the two sides of
+    /// each loan.
     pub edges: Edges,
     pub suspicions: Vec<Suspicion>,
-    /// How many there were besides.
+    /// Number of suspicions that were dropped for exceeding `SUSPICIONS_MAX`.
     pub left_out: usize,
     pub nameless_files: u64,
-    /// The shards where some of those have no loans.
+    /// The shards that have nameless files without loans.
     pub unlent: BTreeSet<ShardId>,
     progress: &'a mut (dyn FnMut(FsckProgress) + Send),
 }
@@ -56,7 +62,7 @@ impl Survey<'_> {
         }
     }
 
-    /// Takes in what a shard says of a page of its rows.
+    /// Adds the results of one page of a shard's check.
     fn add_page(&mut self, shard: ShardId, page: pb::CheckReply) {
         let report = &mut self.report;
         report.rows = report.rows.saturating_add(page.rows);
@@ -68,7 +74,7 @@ impl Survey<'_> {
             self.report.add(invariant, format!("shard {shard}"), message);
         }
         for lock in page.locks {
-            // The name is a part of the reply, and would keep all of it in memory.
+            // Copy the name, because a slice of the reply would keep the whole reply in memory.
             let name = Bytes::copy_from_slice(&lock.name);
             self.suspect(Suspicion::StuckLock(shard, pb::HeldLock { name, ..lock }));
         }
@@ -84,7 +90,7 @@ impl Survey<'_> {
         self.tell();
     }
 
-    /// Takes in a directory. `listed`: how many entries it has, or why they cannot be listed.
+    /// Records a visited directory. `listed` is its number of entries, or the error from listing it.
     fn add_directory(&mut self, directory: InodeId, end: End, listed: Result<u64>) {
         if end == End::Root {
             self.report.directories_reached += 1;
@@ -105,7 +111,8 @@ impl Survey<'_> {
 }
 
 impl Client {
-    /// Looks at all shards. Only the edges of `share` are compared. Directories below those that are `lost` do not count as reached.
+    /// Runs one pass over all shards. Only the edges in `share` are compared. Directories below a `lost`
+    /// directory do not count as reachable.
     pub(super) async fn survey<'a>(
         &self,
         share: Share,
@@ -152,7 +159,7 @@ impl Client {
         }
     }
 
-    /// The next page of a shard's check of its rows. The last one has no cursor.
+    /// Fetches the next page of a shard's check of its rows. The last page has an empty cursor.
     pub(super) async fn check_page(&self, shard: ShardId, cursor: &Bytes) -> Result<pb::CheckReply> {
         let check = pb::Check { cursor: cursor.clone(), limit_rows: CHECK_ROWS };
         match self.shared.ask_shard(shard, check).await? {
@@ -168,7 +175,7 @@ impl Client {
         survey: &Mutex<Survey<'_>>,
     ) -> Result<()> {
         let mut directories = self.owners(directories).await?;
-        // Those that were removed since the check are of no interest.
+        // Skip the directories that were removed since the check.
         directories.retain(|(_, owner)| owner.is_some());
         self.find_ways(&directories, ways).await?;
         let mut ends = Vec::with_capacity(directories.len());
@@ -182,7 +189,8 @@ impl Client {
         lists.buffer_unordered(DIRECTORIES_IN_FLIGHT).try_collect().await
     }
 
-    /// Goes up from all of the directories at once, until it is known where their ways end.
+    /// Follows the owners of all the directories in parallel, until the end of every chain of owners is
+    /// known.
     async fn find_ways(&self, directories: &[Owned], ways: &mut Ancestry) -> Result<()> {
         for &(directory, owner) in directories {
             ways.learn(directory, owner);
@@ -229,7 +237,7 @@ impl Client {
         mut see: impl FnMut(Vec<Entry>) + Send,
     ) -> Result<()> {
         let options = ListOptions { page: PAGE_ENTRIES, ..ListOptions::default() };
-        // The holder of a lock may be gone, so this waits for no lock.
+        // Do not wait for locks, because a lock's holder may no longer exist.
         let listing = crate::Listing::new(self, directory, options, directory.to_string().into());
         let mut listing = listing.with_what_is_locked();
         while let Some(page) = listing.next_page().await? {
@@ -238,7 +246,7 @@ impl Client {
         Ok(())
     }
 
-    /// The owners of directories of any shards, in no order.
+    /// Returns the owners of directories on any shards, in no particular order.
     pub(super) async fn owners(&self, directories: Vec<InodeId>) -> Result<Vec<Owned>> {
         let mut shards = BTreeMap::<ShardId, Vec<u64>>::new();
         for directory in &directories {
@@ -258,7 +266,8 @@ impl Client {
             match self.open_page(shard, rest).await {
                 Ok(page) => owners.extend(rest.iter().copied().map(InodeId).zip(page.into_iter().map(owner))),
                 Err(error) if !is_unreadable(&error) => return Err(error),
-                // One row that the shard cannot read fails the whole request, so the next requests are for one directory each.
+                // One row that the shard cannot read fails the whole request, so the next requests are for
+                // one directory each.
                 Err(_) if rest.len() > 1 => at_once = 1,
                 Err(_) => owners.push((InodeId(rest[0]), None)),
             }

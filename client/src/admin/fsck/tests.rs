@@ -1,4 +1,4 @@
-//! `fsck` of a shard that is damaged, or changes meanwhile.
+//! Tests of `fsck` on a shard that is damaged, or that changes during the check.
 
 use std::sync::Arc;
 
@@ -18,9 +18,9 @@ const ROOT: InodeId = InodeId::ROOT;
 
 /// A shard with directories that the root owns.
 struct FakeShard {
-    /// The only one with a name.
+    /// The only directory that has a name.
     named: InodeId,
-    /// The shard cannot read its row.
+    /// A directory whose row the shard cannot read.
     damaged: InodeId,
 }
 
@@ -52,7 +52,7 @@ impl ShardService for FakeShard {
     }
 }
 
-/// A client of a cluster with this shard only, and the server.
+/// Starts a server for this shard, and returns a client of that single-shard cluster and the server's task.
 async fn connect(shard: FakeShard) -> (Client, AbortOnDropHandle<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();

@@ -1,7 +1,7 @@
-//! The spans of a file whose blocks are on their way (ADR 0087).
+//! Tracks the spans of a file whose blocks are in flight (ADR 0087).
 //!
-//! An eden file has one span in progress. On a wide cluster, further spans are placed *aside*, each in an eden file of its own. They are
-//! written in any order, and *join* the file in order (SH-34).
+//! An eden file has one span in progress. On a wide cluster, further spans are staged (placed *aside*), each
+//! in an eden file of its own. They are written in any order, and *join* the file in order (SH-34).
 
 use std::future::poll_fn;
 use std::task::Poll;
@@ -18,23 +18,24 @@ use crate::contents::span_writer::{SpanWriter, Written, eden_reply};
 use crate::contents::unpublished::Unpublished;
 use crate::error::{ClientError, Result};
 
-/// Services remembered as bad for the spans to come.
+/// Maximum number of failed block services that later spans avoid.
 const AVOID_MAX: usize = 16;
-/// Spans that have not joined the file, because one before them is slow. Those that are written take no memory.
+/// Maximum number of spans that have not yet joined the file because an earlier span is slow. Spans that are
+/// already written use no memory.
 const FLIGHTS_MAX: usize = 32;
 
 /// Whether a writer sends several spans at a time.
 #[derive(Debug)]
 pub(crate) enum Overlap {
     None,
-    /// With the memory for all but one of them.
+    /// Several spans may be in flight. Holds the memory reservations for all but one of them.
     Allowed(Vec<ExtraMemory>),
 }
 
-/// A span that is placed, and not certified by its writer.
+/// A span that has been placed but not yet certified by its writer.
 #[derive(Debug)]
 pub(super) struct Flight {
-    /// Before `aside`: the blocks stop before their eden file is given up.
+    /// Declared before `aside`, so that on drop the block writes stop before their eden file is abandoned.
     state: State,
     offset: u64,
     aside: Option<Aside>,
@@ -70,7 +71,7 @@ impl Flight {
 }
 
 impl EdenFile {
-    /// Places the next span and begins to write its blocks. Waits while too many are on their way.
+    /// Places the next span and starts writing its blocks. Waits while too many spans are in flight.
     pub async fn push(&mut self, span: Prepared, spare: &mut Spare) -> Result<()> {
         match self.spans_at_a_time(&span) {
             1 => self.push_in_line(span, spare).await,
@@ -90,7 +91,7 @@ impl EdenFile {
         }
     }
 
-    /// One request certifies the span before and places this one.
+    /// Certifies the previous span and places the new span, in one request.
     async fn push_in_line(&mut self, span: Prepared, spare: &mut Spare) -> Result<()> {
         let certify = self.settle(spare).await?.or_else(|| self.certify.take());
         let (new, new_blocks) = span.describe(self.sum.length, &self.client.shared, &self.avoid, self.spills);
@@ -123,7 +124,8 @@ impl EdenFile {
         self.write(span, machine.transpose().map_err(ClientError::protocol)?, Some(aside))
     }
 
-    /// Whether one more span may be sent now. A writer keeps the memory that it has got, because it keeps the buffers.
+    /// Returns whether another span may be sent now, reserving memory for it if needed. A writer keeps the
+    /// memory that it has reserved, because it keeps the buffers.
     fn make_room(&mut self, span: &Prepared, most: usize) -> bool {
         let writing = self.flights.iter().filter(|flight| matches!(flight.state, State::Writing(_))).count();
         let (Overlap::Allowed(memory), Form::Blocks { encoded, .. }) = (&mut self.overlap, &span.body) else {
@@ -140,7 +142,7 @@ impl EdenFile {
         memory.len() >= writing
     }
 
-    /// Begins to write the blocks of a span that has its places; nothing for one without blocks.
+    /// Starts writing the blocks of a placed span. A span without blocks needs no writes.
     pub(super) fn write(
         &mut self,
         span: Prepared,
@@ -167,7 +169,8 @@ impl EdenFile {
         Ok(())
     }
 
-    /// Waits for all spans. If only the file's own span was in progress, the caller must still certify it with the result.
+    /// Waits for all spans. If no span was staged, returns the certification of the span in progress, which
+    /// the caller must still send.
     pub(super) async fn settle(&mut self, spare: &mut Spare) -> Result<Option<pb::CertifySpan>> {
         let has_aside = self.flights.iter().any(|flight| flight.aside.is_some());
         while let Some(first) = self.flights.front() {
@@ -214,7 +217,7 @@ impl EdenFile {
         if self.avoid.len() + written.avoid.len() <= AVOID_MAX {
             self.avoid.extend(written.avoid);
         } else {
-            // With this many failures, the services themselves were not at fault.
+            // More than `AVOID_MAX` failures suggest that the individual block services were not the cause.
             self.avoid.clear();
         }
         let (data, parity) = written.encoded.into_buffers();
@@ -222,7 +225,8 @@ impl EdenFile {
         spare.parity.extend(parity);
     }
 
-    /// Certifies the first spans, as far as they are written. After a failure of the shard it can be called again.
+    /// Certifies the written spans at the front of the queue, and joins them to the file. Can be called again
+    /// after a shard failure.
     async fn join_written(&mut self) -> Result<()> {
         while let Some(first @ Flight { state: State::Written(proven), .. }) = self.flights.front() {
             self.join(first, proven).await?;
@@ -247,7 +251,7 @@ impl EdenFile {
         };
         let result = self.client.shared.write_one(file, write_op::Op::ExtendEden(op)).await?;
         let Err(refusal) = eden_reply(result, &self.what) else { return Ok(()) };
-        // It may have joined during a pause, or by a request whose answer was lost.
+        // The span may already have joined, during a pause or through a request whose reply was lost.
         let (_, stored) = self.stat().await?;
         if stored.size > flight.offset { Ok(()) } else { Err(refusal) }
     }

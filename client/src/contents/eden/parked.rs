@@ -1,4 +1,4 @@
-//! Ends a file without giving it a name, so that its writer can read it and borrow from it.
+//! Finishes a file without giving it a name, so that its writer can read it and borrow from it.
 
 use bytes::Bytes;
 use eggs_proto::pb::write_op;
@@ -10,17 +10,18 @@ use crate::contents::unpublished::Unpublished;
 use crate::error::{ClientError, Result, if_found};
 use crate::types::Replace;
 
-/// A file that no directory has. It stays until this is dropped, and afterwards while other files borrow from it.
+/// A finished file that is not in any directory. The file exists until this value is dropped, and afterwards
+/// for as long as other files borrow from it.
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct Parked {
     pub inode: InodeId,
-    /// The eden file that borrows all of it.
+    /// The eden file that keeps the parked file alive by borrowing all of it.
     _keeper: Unpublished,
 }
 
 impl EdenFile {
-    /// After an error it can be asked again.
+    /// Finishes the file without a name. The call can be retried after an error.
     pub async fn park(&mut self) -> Result<Parked> {
         let link = self.linking(&Bytes::new(), Replace::Refuse, 0).await?;
         let inode = InodeId(link.file);
@@ -28,7 +29,8 @@ impl EdenFile {
         let may_be_parked = std::mem::replace(&mut self.may_be_linked, true);
         let (mut results, keeper) = Unpublished::begin(&self.client.shared, inode.shard(), vec![op]).await?;
         let result = results.pop().ok_or_else(|| ClientError::other_reply("write"))?;
-        // If the answer to an earlier request was lost, its keeper is unknown, and lasts until its deadline.
+        // If the reply to an earlier request was lost, the keeper created by that request is unknown, and
+        // lasts until its deadline.
         if let Err(error) = eden_reply(result, &self.what)
             && (!may_be_parked || if_found(self.client.stat_inode(inode).await)?.is_none())
         {

@@ -1,4 +1,5 @@
-//! The requests that give a file in writing its loans and pieces. `eggs_client_core::pieces::Lending` has their order (CL-33).
+//! Requests that add loans and pieces to a file that is being written. `eggs_client_core::pieces::Lending`
+//! determines their order (CL-33).
 
 use eggs_proto::pb::{write_op, write_result};
 use eggs_proto::{ShardId, pb};
@@ -7,7 +8,7 @@ use super::{EdenFile, without_spans};
 use crate::error::{ClientError, Result};
 
 impl EdenFile {
-    /// Lists files of other shards, so that their loans end with this file.
+    /// Records lenders from other shards in this file, so that their loans end when this file does.
     pub async fn list(&mut self, lenders: Vec<u64>) -> Result<()> {
         if self.has_begun() {
             self.extend(pb::ExtendEden { lenders, ..Default::default() }).await.map(drop)

@@ -1,6 +1,8 @@
-//! Writes a file of one short span to reserved places, and links it: one round to the disks, and one write to the shard (CL-21).
+//! Writes a file that consists of one short span to reserved places, and links it. This takes one round trip
+//! to the disks and one write to the shard (CL-21).
 //!
-//! The file has not begun, and its writer keeps the bytes. So after any failure the writer can go on as if nothing had happened.
+//! The file has not been created on the cluster, and its writer keeps the bytes, so after any failure the
+//! writer can continue as if nothing had happened.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,17 +22,18 @@ use crate::error::{ClientError, Result, if_found};
 use crate::names::by_path::optional;
 use crate::types::{Published, Replace};
 
-/// Blocks that take longer are written again in the usual way, which can replace slow disks.
+/// Timeout for writing to reserved places. Slower blocks are rewritten in the normal way, which can replace
+/// slow disks.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// A reservation that a writer has taken. It is given up when this is dropped.
+/// A reservation that a writer has taken. The reservation is abandoned when this value is dropped.
 pub(crate) struct Places {
     kind: Kind,
     reservation: Reservation,
     begun: Unpublished,
 }
 
-/// A file in reserved places for which LinkEden was sent.
+/// A file in reserved places for which `LinkEden` has been sent.
 #[derive(Debug)]
 pub(super) struct Attempt {
     file: InodeId,
@@ -41,7 +44,7 @@ pub(super) struct Attempt {
 }
 
 impl EdenFile {
-    /// Reserved places for the only span of the file, if the client has some.
+    /// Takes reserved places for the file's only span, if the client has any.
     pub fn places(&self, storage: Storage) -> Result<Option<Places>> {
         let shared = &self.client.shared;
         // Only the shard knows whether a span should spill.
@@ -56,8 +59,9 @@ impl EdenFile {
         Ok(Some(Places { kind, reservation, begun }))
     }
 
-    /// As [`EdenFile::push`] and [`EdenFile::link`]. `None`: the places were no good, and nothing has happened. After an error, call
-    /// [`EdenFile::end_attempt`] before the file is linked in any way.
+    /// Combines [`EdenFile::push`] and [`EdenFile::link`], using reserved places. Returns `None` if the
+    /// places were unusable, in which case nothing has changed. After an error, call
+    /// [`EdenFile::end_attempt`] before linking the file in any way.
     pub async fn link_in(
         &mut self,
         Places { kind, reservation, begun }: Places,
@@ -113,7 +117,8 @@ impl EdenFile {
         Ok(Some(published))
     }
 
-    /// Makes sure that the last attempt has no effect from now on. Returns the file if it has had one, and its answer was lost.
+    /// Ensures that the last attempt can no longer take effect. Returns the published file if the attempt had
+    /// already succeeded and its reply was lost.
     pub async fn end_attempt(&mut self) -> Result<Option<Published>> {
         let Some(&Attempt { file, cookie, sum, expected, .. }) = self.attempt.as_ref() else {
             return Ok(None);

@@ -1,8 +1,8 @@
-//! Reads ahead for callers that read an open file piece by piece, in order.
+//! Read-ahead for callers that read an open file sequentially.
 //!
-//! The first reads of a sequence fetch what they need. From the third on, a stream runs ahead of them, first
-//! a little, then up to [`crate::Options::read_ahead`]. A read elsewhere ends it. Only one sequence per open
-//! file is followed.
+//! The first reads of a sequence fetch only what they need. From the third read on, a stream prefetches, with
+//! a window that starts small and grows to [`crate::Options::read_ahead`]. A read at another offset ends the
+//! sequence. Only one sequence is tracked per open file.
 
 use std::sync::Arc;
 
@@ -13,12 +13,13 @@ use crate::contents::reader::Open;
 use crate::contents::reader::stream::FileStream;
 use crate::error::Result;
 
-/// Longer reads gain nothing: they are parallel in themselves.
+/// Maximum length of a read that uses read-ahead. Longer reads gain nothing, because they are already
+/// parallel.
 const READ_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Debug, Default)]
 pub(crate) struct Ahead {
-    /// A read that finds it locked fetches its bytes itself.
+    /// The current sequence of reads. A read that finds it locked bypasses read-ahead.
     sequence: Mutex<Sequence>,
 }
 
@@ -26,12 +27,12 @@ pub(crate) struct Ahead {
 struct Sequence {
     reads: eggs_client_core::ahead::Ahead,
     stream: Option<FileStream>,
-    /// Of the stream, not yet given out.
+    /// Bytes received from the stream but not yet returned to a caller.
     rest: Bytes,
 }
 
 impl Ahead {
-    /// The bytes of a read that continues a sequence. `None` if the read must fetch them itself.
+    /// Serves a read that continues a sequence. Returns `None` if the caller must fetch the bytes itself.
     pub async fn serve(&self, open: &Arc<Open>, offset: u64, length: usize) -> Option<Bytes> {
         let size = open.metadata.size;
         if length == 0 || length > READ_BYTES_MAX || offset >= size {
@@ -44,17 +45,17 @@ impl Ahead {
             return None;
         };
         if sequence.stream.is_none() {
-            // Of a twin: the open file must not keep itself alive.
+            // Stream from a second handle, because the open file must not keep itself alive.
             sequence.stream = Some(FileStream::carefully(Arc::new(open.twin()), offset, window));
         }
-        // If this read is dropped, the bytes that it took from the stream are lost. So no read continues the
-        // sequence until this one has ended.
+        // If this read is dropped, the bytes that it took from the stream are lost. Reset the sequence, and
+        // only restore it once this read has finished.
         let reads = std::mem::take(&mut sequence.reads);
         let read = sequence.take((end - offset) as usize).await;
         if read.is_err() || end == size {
             (sequence.stream, sequence.rest) = (None, Bytes::new());
         }
-        // What went wrong ahead may not concern this read: it finds out for itself.
+        // A read-ahead failure may not affect this read, so let the caller fetch the bytes itself.
         let bytes = read.ok()?;
         sequence.reads = reads;
         Some(bytes)

@@ -1,4 +1,5 @@
-//! What a mount remembers of files between their opens. Contents never change, so none of it becomes wrong.
+//! Information about files that a mount caches between opens. Contents are immutable, so it never becomes
+//! stale.
 
 use std::sync::{Arc, OnceLock};
 
@@ -13,39 +14,42 @@ use crate::Client;
 use crate::error::{Result, if_found};
 use crate::types::Published;
 
-/// What the writer of a version knew when it published it ([`crate::FileWriter::remember`]): its pieces, the bytes that it did not
-/// borrow, and the same of its lenders. It does not keep the version in use.
+/// The information that a version's writer had when it published the version
+/// ([`crate::FileWriter::remember`]): the pieces and the unborrowed bytes, both of the version and of its
+/// lenders. This value does not keep the version in use.
 #[derive(Debug, Clone)]
 pub struct WrittenVersion {
     pub(crate) published: Published,
     pub(crate) directory: InodeId,
     pub(crate) own: Bytes,
-    /// `None`: it has no pieces, so `own` is all of it.
+    /// Number of bytes in holes. `None` if the version has no pieces, in which case `own` is its entire
+    /// contents.
     pub(crate) hole_bytes: Option<u64>,
     pub(crate) catalog: Arc<Mutex<Catalog>>,
 }
 
-/// A file that was open, without its spans. It does not keep the file in use.
+/// A previously opened file, without its spans. This value does not keep the file in use.
 #[derive(Debug)]
 pub struct ClosedFile(Open);
 
 impl WrittenVersion {
-    /// All its bytes, unless it has pieces.
+    /// Returns the version's entire contents, unless it has pieces.
     pub fn contents(&self) -> Option<&Bytes> {
         self.hole_bytes.is_none().then_some(&self.own)
     }
 
-    /// Its size without holes.
+    /// Returns the version's size without holes.
     pub fn data_bytes(&self) -> u64 {
         self.published.size.saturating_sub(self.hole_bytes.unwrap_or(0))
     }
 
-    /// About the memory that it takes.
+    /// Returns the approximate memory use of this value.
     pub fn memory_bytes(&self) -> usize {
         self.catalog.lock().bytes().max(self.own.len())
     }
 
-    /// Opens it without a look-up, to read it or to borrow from it. The reader's metadata have only inode, size, CRC and holes.
+    /// Opens the version without a lookup, to read it or to borrow from it. The reader's metadata contain
+    /// only the inode, size, CRC and holes.
     pub fn open<'a>(&'a self, client: &'a Client) -> BoxFuture<'a, Result<FileReader>> {
         Box::pin(async move {
             let inode = self.published.inode;
@@ -65,7 +69,7 @@ impl WrittenVersion {
 }
 
 impl ClosedFile {
-    /// Opens it without a request. The first read asks where its bytes are.
+    /// Reopens the file without a request. The first read looks up the file's spans.
     pub fn open(&self) -> FileReader {
         FileReader { open: Arc::new(self.0.bare()) }
     }
@@ -81,7 +85,7 @@ impl Open {
 }
 
 impl FileReader {
-    /// The same open file, with what its writer knew.
+    /// Returns a reader for the same file that uses the information cached by its writer.
     #[doc(hidden)]
     #[must_use]
     pub fn knowing(self, written: &WrittenVersion) -> FileReader {
@@ -93,7 +97,8 @@ impl FileReader {
         FileReader { open: Arc::new(open) }
     }
 
-    /// What is needed to open it again. `None` if the client reads offline, which repeats only the requests that it has seen.
+    /// Returns the state needed to reopen the file. Returns `None` if offline reads are enabled, because they
+    /// can only replay requests that were actually sent.
     #[doc(hidden)]
     pub fn closed(&self) -> Option<ClosedFile> {
         let is_online = self.open.resolver.reading.client.shared.offline.get().is_none();

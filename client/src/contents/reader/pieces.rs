@@ -1,4 +1,4 @@
-//! What a file consists of: its holes, and the ranges that it borrows.
+//! The structure of a file: its holes, and the ranges that it borrows.
 
 use eggs_client_core::pieces::Source;
 use eggs_proto::InodeId;
@@ -16,13 +16,14 @@ pub struct Piece {
     pub offset: u64,
     pub size: u64,
     pub crc: u32,
-    /// A file and an offset in its contents. If it is the file itself, the offset is in its spans. `None`: a hole.
+    /// The file that has the bytes, and the offset in that file's contents. If the source is this file
+    /// itself, the offset is in its spans. `None` for a hole.
     pub source: Option<(InodeId, u64)>,
 }
 
 /// # Reading files
 impl Client {
-    /// All pieces of a file. It has none if its [spans](Client::spans) are its contents.
+    /// Returns all pieces of a file. The list is empty if the file's [spans](Client::spans) are its contents.
     pub fn pieces(&self, file: InodeId) -> BoxFuture<'_, Result<Vec<Piece>>> {
         Box::pin(async move {
             if file.special_file().is_some() {
@@ -50,13 +51,14 @@ impl FileReader {
         Box::pin(self.seek(offset, false))
     }
 
-    /// The first offset from `offset` on that is in a hole; the size of the file if there is none. A hole is zeros that are not stored.
+    /// The first offset from `offset` on that is in a hole; the size of the file if there is none. A hole is
+    /// zeros that are not stored.
     pub fn next_hole(&self, offset: u64) -> BoxFuture<'_, Result<u64>> {
         Box::pin(self.seek(offset, true))
     }
 
     async fn seek(&self, mut offset: u64, hole: bool) -> Result<u64> {
-        // The answer is often near.
+        // Start with a small lookup, because the result is often nearby.
         let mut limit = 1;
         while offset < self.size() {
             for extent in self.resolver().extents(offset..self.size(), limit).await? {

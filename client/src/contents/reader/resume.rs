@@ -1,4 +1,4 @@
-//! Continuing a copy to a file of this host. The CRCs of the spans tell which of them that file has.
+//! Resumes a copy to a local file. The CRCs of the spans show which spans the local file already has.
 
 use std::fs::File;
 use std::io::{Seek as _, SeekFrom};
@@ -15,7 +15,7 @@ use crate::contents::local_file::blocking;
 use crate::contents::resolver::Chunk;
 use crate::error::{ClientError, Result};
 
-/// The part of a file that a local file already has, from the first byte on.
+/// The prefix of a file that a local file already contains.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Beginning {
     sum: Crc,
@@ -28,12 +28,14 @@ impl Beginning {
 }
 
 impl FileReader {
-    /// The least that [`FileReader::beginning_in`] can find, in bytes: the first span.
+    /// Returns the length of the first span, which is the shortest prefix that [`FileReader::beginning_in`]
+    /// can find.
     pub async fn beginning_bytes_min(&self) -> Result<u64> {
         self.span_end(0).await
     }
 
-    /// Where the span with this byte ends. Pieces can have any length, so a file with pieces counts as cut in the usual way.
+    /// Returns the end of the span that contains `offset`. Pieces can have any length, so a file with pieces
+    /// is treated as having spans of the default size.
     async fn span_end(&self, offset: u64) -> Result<u64> {
         if self.resolver().has_pieces().await? {
             return Ok(self.size().min(offset.saturating_add(DEFAULT_SPAN_BYTES.into())));
@@ -41,8 +43,9 @@ impl FileReader {
         Ok(offset + self.resolver().extents(offset..self.size(), 1).await?.first().map_or(0, Extent::length))
     }
 
-    /// How much of this file `local` has, in whole spans. With `as_written` the caller vouches that `local` was written from front
-    /// to back and has lost nothing since. Then only its last span is compared, and the others if that is wrong.
+    /// Finds the prefix of this file that `local` contains, in whole spans. With `as_written`, the caller
+    /// guarantees that `local` was written sequentially and has lost nothing since. In that case only the
+    /// last span is compared, and the other spans only if the last span differs.
     pub fn beginning_in<'a>(&'a self, local: &'a File, as_written: bool) -> BoxFuture<'a, Result<Beginning>> {
         Box::pin(async move {
             let opened = local.try_clone().and_then(|local| Ok((local.metadata()?.len(), Arc::new(local))));
@@ -58,8 +61,8 @@ impl FileReader {
         })
     }
 
-    /// The spans that end within `length` bytes, all together, and without the last one. With `compare`: up to the first that is not
-    /// in that file.
+    /// Returns the combined CRC of the spans that end within `length` bytes, both with and without the last
+    /// of them. If `compare` is given, stops at the first span that differs in that file.
     async fn whole_spans(&self, length: u64, compare: Option<&Arc<File>>) -> Result<(Crc, Crc)> {
         let mut sum = Crc::default();
         let mut before_last = Crc::default();
@@ -79,8 +82,8 @@ impl FileReader {
         Ok((sum, before_last))
     }
 
-    /// Cuts `output` after `beginning` and appends the rest of the file. At the end it compares the CRC of the whole file.
-    /// `progress` is called with the number of bytes that `output` has.
+    /// Truncates `output` after `beginning`, appends the rest of the file, and verifies the CRC of the whole
+    /// file. `progress` is called with the number of bytes in `output`.
     pub fn copy_rest_to_file<'a>(
         &'a self,
         mut output: File,
@@ -93,8 +96,8 @@ impl FileReader {
         })
     }
 
-    /// Appends the rest of the file after the bytes with `sum`. The thread that writes the bytes also computes their CRC, so that
-    /// they are read from memory once.
+    /// Appends the rest of the file after the prefix whose CRC is `sum`. The thread that writes the bytes
+    /// also computes their CRC, so that they are read from memory only once.
     pub(super) async fn copy_after(
         &self,
         mut sum: Crc,
@@ -119,16 +122,18 @@ impl FileReader {
     }
 }
 
-/// Makes `end` the end of the file and its position.
+/// Truncates the file to `end`, and seeks there.
 fn cut_at(file: &mut File, end: u64) -> std::io::Result<()> {
-    // If a file was cut to nothing, ext4 writes all of it to the disk when it is closed, also if it was empty before.
+    // Avoid a needless truncation. After a truncation to zero, ext4 flushes the whole file on close, even if
+    // the file was already empty.
     if file.metadata()?.len() != end {
         file.set_len(end)?;
     }
     file.seek(SeekFrom::Start(end)).map(drop)
 }
 
-/// Whether `local` has the bytes between two positions of the file. False also when they cannot be read.
+/// Returns whether `local` contains the file's bytes between two positions. Also returns false if the bytes
+/// cannot be read.
 async fn has_span(local: &Arc<File>, from: Crc, to: Crc) -> Result<bool> {
     let local = local.clone();
     let span = to.after(from);

@@ -1,6 +1,7 @@
 //! Reads the intact parts of a damaged file.
 //!
-//! Each range is first read in the usual way. Only a range that fails is fetched again cell by cell, and a corrupt cell page by page.
+//! Each range is first read in the usual way. Only a range that fails is fetched again cell by cell, and a
+//! corrupt cell page by page.
 //!
 //! Memory: [`BATCHES_IN_FLIGHT`] batches, each with one stripe and its parity.
 
@@ -26,7 +27,7 @@ use crate::error::{ClientError, Result};
 
 const BATCHES_IN_FLIGHT: usize = 3;
 const PAGES_IN_FLIGHT: usize = 8;
-/// A fetch is repeated once, so that a broken connection or a busy disk does not count as damage.
+/// Number of attempts per fetch. One retry keeps a broken connection or a busy disk from counting as damage.
 const FETCH_TRIES: u32 = 2;
 
 /// A range of a span, with its bytes if they are readable.
@@ -36,18 +37,19 @@ type SpanPart = (Range<u32>, Option<Bytes>);
 #[derive(Debug)]
 enum Salvaged {
     Read(Chunk),
-    /// This many bytes are unreadable.
+    /// The length of an unreadable range.
     Missing(u64),
 }
 
 impl FileReader {
-    /// Writes every readable byte of the file to `output`, and zeros in place of the others. Returns the ranges of those zeros, in order.
-    /// `progress` gets the bytes written so far.
+    /// Writes every readable byte of the file to `output`, and zeros in place of unreadable bytes. Returns
+    /// the ranges of those zeros, in order. `progress` gets the bytes written so far.
     ///
-    /// A corrupt byte on a disk costs the 4 KiB around it. Bytes that only offline disks have count as unreadable.
+    /// A corrupt byte on a disk makes the 4 KiB around it unreadable. Bytes that exist only on offline disks
+    /// count as unreadable.
     ///
     /// # Errors
-    /// If the metadata cannot be read, or `output` cannot be written.
+    /// Fails if the metadata cannot be read, or `output` cannot be written.
     pub fn salvage_to_file<'a>(
         &'a self,
         output: File,
@@ -112,7 +114,7 @@ impl Resolver {
         })
     }
 
-    /// Returns `None` if the range is damaged, or on offline disks.
+    /// Reads a range. Returns `None` if the range is damaged, or on offline disks.
     async fn read_unless_damaged(&self, range: Range<u64>) -> Result<Option<Vec<Chunk>>> {
         match self.read(range).await {
             Ok(chunks) => Ok(Some(chunks)),
@@ -191,7 +193,8 @@ impl Resolver {
         parts.into_iter().map(salvaged).collect()
     }
 
-    /// Returns parts that cover the range. `file` has the span.
+    /// Salvages a range from the blocks of one span, and returns parts that cover the range. `file` is the
+    /// span's owner.
     async fn salvage_blocks(
         &self,
         file: InodeId,
@@ -210,7 +213,7 @@ impl Resolver {
                     Ok(cell) => stripe.add_cell(index, &join(cell)),
                     Err(FetchFailure::Damaged(damage @ Damage::Corrupt)) => {
                         self.reading.client.shared.report(file, &BadBlock { index, service, block, damage });
-                        // A bucket has no checksums of pages.
+                        // Buckets have no per-page checksums.
                         if span.storage_class != CLASS_CLOUD {
                             self.fetch_pages(&mut stripe, index).await;
                         }

@@ -1,6 +1,7 @@
 //! Reads a file in order, ahead of its consumer.
 //!
-//! Memory: [`crate::Options::read_ahead`] bytes and one segment. On a wide cluster, a consumer that waits gets [`extra_memory`].
+//! Memory: [`crate::Options::read_ahead`] bytes and one segment. On a wide cluster, a consumer that waits
+//! gets [`extra_memory`].
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -19,7 +20,7 @@ use crate::contents::resolver::Chunk;
 use crate::error::{ClientError, Result};
 use crate::types::DEFAULT_READ_AHEAD;
 
-/// Bytes a stream fetches as one: several messages from each block.
+/// Number of bytes that a stream fetches as one segment, enough for several messages from each block.
 const SEGMENT_BYTES: u64 = 8 << 20;
 
 /// The window doubles whenever the consumer has waited for this long.
@@ -37,15 +38,15 @@ struct Segment {
 #[derive(Debug)]
 pub struct FileStream {
     open: Arc<Open>,
-    /// Bytes before this are in flight, ready, or given out.
+    /// The offset up to which bytes are in flight, ready, or already returned.
     scheduled: u64,
     end: u64,
     in_flight: VecDeque<Segment>,
     ready: VecDeque<Bytes>,
-    /// Fetched ahead; it grows with what is read, when it began small.
+    /// Number of bytes to fetch ahead. If the window starts small, it grows as data is read.
     window: u64,
     window_max: u64,
-    /// Of everything given out, when that began at 0.
+    /// The CRC of all bytes returned so far, if the stream started at offset 0.
     crc: Option<Crc>,
     failed: Option<ClientError>,
     /// See [`FileStream::up_to_damage`].
@@ -53,7 +54,7 @@ pub struct FileStream {
 }
 
 impl FileStream {
-    /// From `offset`, which is inside the file or its end.
+    /// Creates a stream from `offset`, which must be inside the file or at its end.
     pub(crate) fn new(open: Arc<Open>, offset: u64) -> FileStream {
         let shared = &open.resolver.reading.client.shared;
         let window = shared.options.read_ahead.max(1);
@@ -71,8 +72,8 @@ impl FileStream {
         }
     }
 
-    /// As [`FileStream::new`] for a reader that may stop at any point: the window begins at `window`
-    /// bytes, and nothing is said of the whole.
+    /// Like [`FileStream::new`], for a reader that may stop at any point. The window starts at `window`
+    /// bytes, and the CRC of the whole file is not checked.
     pub(crate) fn carefully(open: Arc<Open>, offset: u64, window: u64) -> FileStream {
         let stream = FileStream::new(open, offset);
         FileStream { window: window.clamp(1, stream.window), crc: None, ..stream }
@@ -82,18 +83,20 @@ impl FileStream {
         if end < self.end { FileStream { end, crc: None, ..self } } else { self }
     }
 
-    /// Makes the stream return all bytes before the first damaged page, and only then fail. Otherwise it may fail several MiB earlier.
+    /// Makes the stream return all bytes before the first damaged page, and only then fail. Otherwise it may
+    /// fail several MiB earlier.
     #[must_use]
     pub fn up_to_damage(self) -> FileStream {
         FileStream { reads_up_to_damage: true, ..self }
     }
 
-    /// For a consumer that looks at the CRC of the whole itself.
+    /// Disables the check of the whole file's CRC, for a consumer that does the check itself.
     pub(crate) fn unsummed(self) -> FileStream {
         FileStream { crc: None, ..self }
     }
 
-    /// The longest stripe in the next few extents. A stream fetches whole stripes, however short its read-ahead is.
+    /// Returns the size of the longest stripe in the next few extents. A stream fetches whole stripes,
+    /// however short its read-ahead is.
     #[doc(hidden)]
     pub async fn stripe_bytes(&self) -> Result<u64> {
         let extents = self.open.resolver.extents(self.scheduled..self.end, 8).await?;
@@ -104,7 +107,7 @@ impl FileStream {
         Ok(stripes.max().unwrap_or(0))
     }
 
-    /// Fetches this many bytes ahead from now on, in place of [`crate::Options::read_ahead`].
+    /// Sets the read-ahead to `bytes`, overriding [`crate::Options::read_ahead`].
     #[doc(hidden)]
     pub fn set_read_ahead(&mut self, bytes: u64) {
         (self.window, self.window_max) = (bytes.max(1), bytes.max(1));
@@ -124,7 +127,7 @@ impl FileStream {
         Ok(self.ready.pop_front())
     }
 
-    /// All of the next segment.
+    /// Returns all chunks of the next segment.
     pub(crate) fn next_segment(&mut self) -> BoxFuture<'_, Result<Option<Vec<Chunk>>>> {
         Box::pin(async move {
             if let Some(error) = &self.failed {
@@ -172,7 +175,7 @@ impl FileStream {
             read => read?,
         };
         self.window = self.window.saturating_mul(2).min(self.window_max).max(self.window);
-        // Before the consumer works on these, more are on their way.
+        // Start more fetches before the consumer processes these chunks.
         self.schedule().await?;
         if let Some(crc) = &mut self.crc {
             *crc = chunks.iter().map(Chunk::sum).fold(*crc, Crc::then);
@@ -180,7 +183,8 @@ impl FileStream {
         Ok(Some(chunks))
     }
 
-    /// How far the window grows while the consumer waits. A caller that has asked for less than usual gets no more.
+    /// Returns the size to which the window may grow while the consumer waits. The window does not grow if
+    /// the caller chose less than the default read-ahead.
     fn wide_window(&self) -> u64 {
         let width = self.open.resolver.reading.client.shared.map_at_hand().width;
         if self.window_max < DEFAULT_READ_AHEAD { 0 } else { width.ahead_bytes() }
@@ -207,7 +211,8 @@ impl FileStream {
         Ok(())
     }
 
-    /// The length of the next segment. It ends after whole stripes, so that no cell is fetched twice.
+    /// Returns the length of the next segment. A segment ends at a stripe boundary, so that no cell is
+    /// fetched twice.
     async fn segment_bytes(&self) -> Result<u64> {
         let resolver = &self.open.resolver;
         let size = self.end;

@@ -1,4 +1,5 @@
-//! Which blocks a read passes over from the start, and when it stops relying on one that it has asked for (CL-13, CL-22).
+//! Hedged reads: which blocks a read skips from the start, and when it stops relying on a block that it has
+//! requested (CL-13, CL-22).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +18,8 @@ use crate::connection::shared::Shared;
 use crate::contents::fetching::Fetching;
 
 impl SpanReader {
-    /// The disks that a long read does without, because this client has asked more of their hosts than of others.
+    /// Returns the disks that a long read skips, because this client has more bytes queued for their hosts
+    /// than for other hosts.
     pub(super) fn crowded(
         &self,
         span: &StoredSpan,
@@ -30,7 +32,8 @@ impl SpanReader {
         };
         let bytes = (range.len() / layout.data()) as u64;
         let is_long = bytes >= LONG_FETCH_BYTES && range.len() >= layout.stripe_size();
-        // A hard disk has read ahead in the block that it was asked for last.
+        // Do not switch between hard disks, because a hard disk has read ahead in the block that was last
+        // requested from it.
         if !is_long || !shared.options.hedge || span.storage_class == CLASS_HDD {
             return Vec::new();
         }
@@ -58,7 +61,8 @@ pub(super) struct Watch<'a> {
     shared: &'a Arc<Shared>,
     all: Vec<Arc<Fetching>>,
     late: Vec<u32>,
-    /// The last late one, if it only takes up its link once other blocks are asked for.
+    /// The most recent late fetch, if it would only waste its link's bandwidth once other blocks are
+    /// requested.
     behind: Option<Arc<Fetching>>,
     paused: Vec<Arc<Fetching>>,
 }
@@ -75,7 +79,8 @@ impl Watch<'_> {
     }
 
     pub fn add(&mut self, fetch: Fetch) -> Arc<Fetching> {
-        // A disk that is down is asked as a last hope, and replaces nothing.
+        // Pause the late fetch, unless the new fetch goes to a disk that is down. Such a fetch is a last
+        // resort, and replaces nothing.
         if let Some(behind) = self.behind.take_if(|_| self.shared.map_at_hand().readable(fetch.service)) {
             behind.is_paused.send_replace(true);
             self.paused.push(behind);
@@ -87,10 +92,11 @@ impl Watch<'_> {
 
     /// Waits until another fetch is late, and returns its id. Call it again whenever a fetch has ended.
     pub async fn next_late(&mut self) -> u32 {
-        /// Most reads end before this, and are never judged.
+        /// Delay before the first check. Most reads finish sooner, and are never evaluated.
         const FIRST_LOOK: Duration = Duration::from_millis(2);
         self.behind = None;
-        // The read goes on although all that it has relied on has ended or is late.
+        // The read is still incomplete although every fetch has ended or is late, so resume the paused
+        // fetches.
         if self.all.iter().all(|it| it.has_ended() || self.late.contains(&it.fetch.id)) {
             self.paused.drain(..).for_each(|paused| _ = paused.is_paused.send_replace(false));
         }
@@ -130,7 +136,7 @@ impl Watch<'_> {
                 ..own
             }));
         }
-        // Its host delivers too little for this to waste much, so it needs no budget.
+        // The host delivers too little for this hedge to waste much, so it needs no budget.
         if own.is_far_behind(&compared) {
             return Verdict::Behind;
         }
@@ -140,7 +146,7 @@ impl Watch<'_> {
         };
         let most = self.shared.options.hedge_after_max;
         let usual = latencies.hedge_after(service, length, most);
-        // While no other block has come either, the client's own link is the likely cause.
+        // While no other block has arrived either, the client's own link is the likely cause.
         let quickest = others().filter(|other| other.has_ended()).map(|other| other.took()).min();
         let patience =
             quickest.map_or(if is_alone { usual } else { most }, |took| (2 * took).clamp(usual, most));
@@ -156,7 +162,8 @@ impl Watch<'_> {
     }
 }
 
-/// A client's own host may have half of the blocks, and says nothing of the network. So each other host counts once.
+/// Returns one transfer per other host, for comparison. The client's own host may have half of the blocks and
+/// reveals nothing about the network, so each host counts only once.
 fn one_for_each_host<'a>(own: &Fetching, others: impl Iterator<Item = &'a Arc<Fetching>>) -> Vec<Transfer> {
     let host = |fetching: &Fetching| fetching.peer().map(|peer| Arc::clone(&peer.address));
     let mut hosts = others.map(|other| (host(other), other.transfer())).collect::<BTreeMap<_, _>>();

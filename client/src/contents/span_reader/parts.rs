@@ -1,4 +1,4 @@
-//! Small reads fetch parts of cells, also when they go around a slow block service (CL-34).
+//! Small reads fetch only parts of cells, even when they work around a slow block service (CL-34).
 
 use std::time::{Duration, Instant};
 
@@ -11,12 +11,13 @@ use tokio::time::{sleep, timeout};
 
 use super::{SpanReader, Wanted};
 
-/// Substitutes may take this many times as long as one fetch, and at least [`SUBSTITUTES_WAIT_MIN`]. All of them must come, and the
-/// whole cells that are read otherwise cost many times as much.
+/// Timeout for substitute fetches, as a multiple of one fetch's usual time, and at least
+/// [`SUBSTITUTES_WAIT_MIN`]. All substitutes must arrive, and the fallback of reading whole cells costs many
+/// times as much.
 const SUBSTITUTES_WAIT_FACTOR: u32 = 4;
 const SUBSTITUTES_WAIT_MIN: Duration = Duration::from_millis(20);
 
-/// Whole cells must be read.
+/// The partial read was not possible, so whole cells must be read.
 #[derive(Debug, Default)]
 pub(super) struct NeedsCells {
     /// A block service that has just kept the read waiting.
@@ -55,7 +56,8 @@ impl SpanReader {
             shared.counters.hedges.add(1);
             let last_chance = sleep(self.substitutes_wait(part));
             let bytes = Box::pin(self.substitute(span, part)).await;
-            // Without substitutes the late fetch has not lost yet, and it is far cheaper than whole cells.
+            // If the substitutes fail, keep waiting for the late fetch, which is far cheaper than whole
+            // cells.
             if bytes.is_none() {
                 last_chance.await;
             }
@@ -72,7 +74,8 @@ impl SpanReader {
         }
     }
 
-    /// Ends when a part is late: at once when there is budget for a hedge, else when it has taken far too long.
+    /// Completes when a fetch should be hedged: as soon as it is late if the hedge budget allows, and
+    /// otherwise after `hedge_after_max`.
     async fn hedge(&self, fetch: Fetch) {
         let latencies = &self.client.shared.latencies;
         let most = self.client.shared.options.hedge_after_max;

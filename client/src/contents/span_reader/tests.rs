@@ -1,5 +1,5 @@
-//! Reads of a span whose block services are slow, silent or wrong. The services are simulated in this
-//! process.
+//! Tests of reading a span whose block services are slow, unresponsive or faulty. The services are simulated
+//! in this process.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -21,10 +21,10 @@ use crate::connection::shared::Shared;
 use crate::types::Options;
 
 const SLOW: Duration = Duration::from_millis(100);
-/// No test waits this out.
+/// A delay that is longer than any test runs.
 const NEVER: Duration = Duration::from_secs(3600);
 
-/// Block services on one port, a block on each: how long each takes, and its block.
+/// Fake block services that share one port. Maps each service id to its response delay and its single block.
 #[derive(Clone)]
 struct FakeBlockServices(Arc<BTreeMap<u64, (Duration, Bytes)>>);
 
@@ -123,7 +123,8 @@ struct World {
 }
 
 impl World {
-    /// A span of 4+2 blocks on services 1 to 6, each answering after `delay`; of those without one the block is missing.
+    /// Serves a span of 4+2 blocks on services 1 to 6, each responding after its `delay`. If `delay` returns
+    /// `None`, that service's block is missing.
     async fn start(delay: impl Fn(u64) -> Option<Duration>) -> World {
         let plain: Vec<u8> =
             (0..1_000_000_u32).map(|n| (n.wrapping_mul(2_654_435_761) >> 11) as u8).collect();
@@ -153,7 +154,7 @@ impl World {
     }
 
     fn reading(&self, hedge: bool) -> SpanReader {
-        // Only a hedge that is sent early gets a read past a silent service.
+        // Disable all timeouts, so that only an early hedge gets a read past an unresponsive service.
         let options = Options {
             hedge,
             timeout: NEVER,
@@ -168,7 +169,7 @@ impl World {
         SpanReader::new(&Client::new(shared), InodeId(1), "/f")
     }
 
-    /// Reads 4 KiB that service 2 has in this stripe. Returns the services that were asked.
+    /// Reads 4 KiB that service 2 stores in `stripe`. Returns the services that were asked.
     async fn read(&self, reading: &SpanReader, stripe: usize) -> Vec<u64> {
         let Body::Blocks { layout, .. } = &self.span.body else { panic!() };
         let at = stripe * layout.stripe_size() + layout.cell_size();
@@ -180,7 +181,8 @@ impl World {
         listener.fetches.lock().iter().map(|fetch| fetch.service.0).collect()
     }
 
-    /// Reads the same without a listener, so in parts of cells. Returns the bytes that were fetched.
+    /// Reads the same 4 KiB as `read`, but without a listener, so that partial cells are fetched. Returns the
+    /// number of bytes fetched.
     async fn read_part(&self, reading: &SpanReader, stripe: usize) -> u64 {
         let Body::Blocks { layout, .. } = &self.span.body else { panic!() };
         let at = stripe * layout.stripe_size() + layout.cell_size();
@@ -191,7 +193,7 @@ impl World {
     }
 }
 
-/// CL-34.
+/// Checks CL-34.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_small_read_fetches_its_size_or_five_times_that_around_a_silent_disk() {
     let world = World::start(|_| Some(Duration::ZERO)).await;
@@ -203,7 +205,7 @@ async fn a_small_read_fetches_its_size_or_five_times_that_around_a_silent_disk()
     for stripe in 0..10 {
         fetched.push(world.read_part(&reading, stripe).await);
     }
-    // On a busy machine, some reads give up on the parts.
+    // On a busy machine, some reads abandon the partial fetches, so only one read has to match.
     assert!(fetched.contains(&(5 * 4096)), "{fetched:?}");
 }
 
@@ -214,7 +216,7 @@ async fn a_late_part_is_still_awaited_if_its_substitutes_fail() {
     for stripe in 0..5 {
         fetched.push(world.read_part(&world.reading(true), stripe).await);
     }
-    // On a busy machine, some reads give up on the part.
+    // On a busy machine, some reads abandon the partial fetch, so only one read has to match.
     assert!(fetched.contains(&4096), "{fetched:?}");
 }
 
@@ -239,7 +241,7 @@ async fn without_hedges_a_read_waits_for_a_slow_disk() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn silent_disks_are_read_around_and_then_not_asked() {
-    // The budget for hedges lasts for this many reads, even if every fetch is late.
+    // The hedge budget lasts for this many reads, even if every fetch is slow.
     const READS: usize = 10;
     for silent in [&[2][..], &[1, 2]] {
         let world = World::start(|n| Some(if silent.contains(&n) { NEVER } else { Duration::ZERO })).await;

@@ -1,6 +1,8 @@
-//! Files that are composed of new bytes, holes and ranges of other files. `eggs_client_core::pieces` decides what is borrowed.
+//! Files that are composed of new bytes, holes and ranges of other files. `eggs_client_core::pieces` decides
+//! what is borrowed.
 //!
-//! New bytes go into the file's own spans as they come. Holes and ranges are only noted, and become pieces when the file ends.
+//! New bytes go into the file's own spans as they come. Holes and ranges are only noted, and become pieces
+//! when the file ends.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -23,7 +25,8 @@ use crate::error::{ClientError, Result, if_found};
 use crate::types::Published;
 use crate::{Directory, SMALL_FILE_BYTES_MAX};
 
-/// A hole that is no piece ends the span before it, which costs requests. Fewer zeros than this are stored instead.
+/// A hole that is no piece ends the span before it, which costs requests. Fewer zeros than this are stored
+/// instead.
 const ZERO_SPAN_BYTES_MIN: usize = 64 << 10;
 /// So much is read for a short range that is copied, because the next ones are mostly in the same cells.
 const WINDOW_BYTES: usize = 4 * ZERO_SPAN_BYTES_MIN;
@@ -52,7 +55,8 @@ enum Stage {
     #[default]
     Plain,
     Noting(Box<Recipe>),
-    /// The copies of the plan are being appended to the own spans. If that is interrupted, the file cannot be finished.
+    /// The copies of the plan are being appended to the own spans. If that is interrupted, the file cannot be
+    /// finished.
     Copying,
     Lending(Box<Lending>),
 }
@@ -98,13 +102,14 @@ impl Composer {
 
 /// # Shared contents
 impl Directory {
-    /// Whether files here may borrow bytes of others, as the policy `share` says. If so, a change costs what was changed.
+    /// Whether files here may borrow bytes of others, as the policy `share` says. If so, a change costs what
+    /// was changed.
     pub fn shares_contents(&self) -> bool {
         policy::shares(&self.policies)
     }
 
-    /// Whether a copy of `source` here would borrow its bytes. It does not if `source` is small, stored by other policies, or outside
-    /// an area of this directory.
+    /// Whether a copy of `source` here would borrow its bytes. It does not if `source` is small, stored by
+    /// other policies, or outside an area of this directory.
     pub fn would_share<'a>(&'a self, source: &'a FileReader) -> BoxFuture<'a, Result<bool>> {
         Box::pin(async move { Ok(source.size() > COPIED_FILE_BYTES_MAX && self.may_borrow(source).await?) })
     }
@@ -113,7 +118,8 @@ impl Directory {
         source.resolver().reading.client.cluster_id() == self.client.cluster_id()
     }
 
-    /// The readers of a borrower can fetch all of its lenders' contents. So they must be readers of those already.
+    /// The readers of a borrower can fetch all of its lenders' contents. So they must be readers of those
+    /// already.
     async fn may_borrow(&self, source: &FileReader) -> Result<bool> {
         let resolver = source.resolver();
         Ok(self.shares_contents()
@@ -164,9 +170,9 @@ impl FileWriter {
         })
     }
 
-    /// Takes in a range of another file, which must not be purged before this one has its name. The bytes are borrowed if
-    /// [the directory allows it](Directory::shares_contents) and `source` is stored as its policies ask. Otherwise they are copied.
-    /// `progress` gets the bytes taken in so far.
+    /// Takes in a range of another file, which must not be purged before this one has its name. The bytes are
+    /// borrowed if [the directory allows it](Directory::shares_contents) and `source` is stored as its
+    /// policies ask. Otherwise they are copied. `progress` gets the bytes taken in so far.
     ///
     /// # Errors
     /// `Invalid`: the range is not inside `source`. After other errors, the file cannot be finished.
@@ -227,7 +233,8 @@ impl FileWriter {
         Ok(())
     }
 
-    /// Tells the recipe in which areas the shard wants all lenders. Those in which the user writes by a grant are not among them (AR-5).
+    /// Tells the recipe in which areas the shard wants all lenders. Those in which the user writes by a grant
+    /// are not among them (AR-5).
     async fn keep_within_areas(&mut self) -> Result<()> {
         let client = &self.directory.client;
         let mut areas = if_found(client.recent_areas_of(self.directory.inode).await)?.unwrap_or_default();
@@ -240,8 +247,8 @@ impl FileWriter {
         Ok(())
     }
 
-    /// Says that this file is joined from files in `directory`, which the caller deletes next. So it needs no more room under the quotas
-    /// there. Call this before the first range.
+    /// Says that this file is joined from files in `directory`, which the caller deletes next. So it needs no
+    /// more room under the quotas there. Call this before the first range.
     #[doc(hidden)]
     pub fn joins_files_in(&mut self, directory: &Directory) {
         self.counted = directory.quotas();
@@ -273,8 +280,8 @@ impl FileWriter {
         })
     }
 
-    /// Opens the file that this writer has published. The reader knows what the readers of its sources knew, so a line of versions
-    /// does not look its lenders up again and again.
+    /// Opens the file that this writer has published. The reader knows what the readers of its sources knew,
+    /// so a line of versions does not look its lenders up again and again.
     pub fn reader(&self, published: &Published) -> BoxFuture<'static, Result<FileReader>> {
         let client = self.directory.client.clone();
         let what = self.what.clone();
@@ -286,8 +293,8 @@ impl FileWriter {
         })
     }
 
-    /// A copy of the bytes that the file does not borrow, if they are few and none was sent yet. Call this after
-    /// [`FileWriter::send_pieces`], for [`FileWriter::remember`].
+    /// A copy of the bytes that the file does not borrow, if they are few and none was sent yet. Call this
+    /// after [`FileWriter::send_pieces`], for [`FileWriter::remember`].
     #[doc(hidden)]
     pub fn own_bytes(&self) -> Option<Bytes> {
         let has_all = self.eden.sum().length == 0 && self.buffer.len() as u64 <= SMALL_FILE_BYTES_MAX;
@@ -403,8 +410,8 @@ impl FileWriter {
         copied.or_else(|error| self.fall_back(error))
     }
 
-    /// Sends all that a file with pieces needs before it gets a name. Publishing does this too, but reports no `progress`, and many
-    /// scattered changes take long. Nothing can be written afterwards.
+    /// Sends all that a file with pieces needs before it gets a name. Publishing does this too, but reports
+    /// no `progress`, and many scattered changes take long. Nothing can be written afterwards.
     ///
     /// # Errors
     /// You can call this again unless [`FileWriter::has_failed`].

@@ -1,5 +1,5 @@
-//! Conditional publication, for writers that continue if the condition does not hold, placeholders that hold a name until then, and
-//! publication under a name that is deleted at once.
+//! Conditional publication, for writers that continue if the condition does not hold, placeholders that hold
+//! a name until then, and publication under a name that is deleted at once.
 
 use std::time::Duration;
 
@@ -24,8 +24,8 @@ use eggs_client_core::holds::Urgency;
 const MAP_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Client {
-    /// Whether [`FileWriter::publish`] works. It does once all hosts have this version and the cluster has switched to it, which takes
-    /// some seconds in a new cluster.
+    /// Whether [`FileWriter::publish`] works. It does once all hosts have this version and the cluster has
+    /// switched to it, which takes some seconds in a new cluster.
     #[doc(hidden)]
     pub async fn publishes_on_condition(&self) -> bool {
         let map = self.shared.map();
@@ -40,9 +40,10 @@ impl FileWriter {
     /// As [`FileWriter::finish`], if the name leads to `expected`. The file replaces it.
     ///
     /// # Errors
-    /// `Changed`: the name leads to another inode, or does not exist. `Other`: a host runs an earlier version, which would replace any
-    /// file there. After `Unreachable` the file may have its name; the next call finds out. After any error the writer still has all
-    /// contents, and you can call this again unless [`FileWriter::has_failed`].
+    /// `Changed`: the name leads to another inode, or does not exist. `Other`: a host runs an earlier
+    /// version, which would replace any file there. After `Unreachable` the file may have its name; the next
+    /// call finds out. After any error the writer still has all contents, and you can call this again unless
+    /// [`FileWriter::has_failed`].
     pub fn publish(&mut self, expected: InodeId) -> BoxFuture<'_, Result<Published>> {
         Box::pin(async move {
             let published = self.publish_over(expected).await;
@@ -58,13 +59,15 @@ impl FileWriter {
         })
     }
 
-    /// As [`FileWriter::publish`] if `expected` is not null. Otherwise as [`FileWriter::finish`], but the writer stays for another try.
+    /// As [`FileWriter::publish`] if `expected` is not null. Otherwise as [`FileWriter::finish`], but the
+    /// writer stays for another try.
     #[doc(hidden)]
     pub fn publish_as(&mut self, replace: Replace, expected: InodeId) -> BoxFuture<'_, Result<Published>> {
         if expected.is_null() { Box::pin(self.link(replace, expected)) } else { self.publish(expected) }
     }
 
-    /// Extended attributes that depend on the contents. The file gets them with its name, once no host runs 0.2.0 or earlier.
+    /// Extended attributes that depend on the contents. The file gets them with its name, once no host runs
+    /// 0.2.0 or earlier.
     #[doc(hidden)]
     pub fn add_xattrs(&mut self, xattrs: Vec<(Bytes, Bytes)>) {
         self.eden
@@ -72,13 +75,15 @@ impl FileWriter {
             .extend(xattrs.into_iter().map(|(name, value)| pb::ExtendedAttribute { name, value }));
     }
 
-    /// Lets the file begin even if its directory has been removed, since [`FileWriter::move_to`] can give it another one.
+    /// Lets the file begin even if its directory has been removed, since [`FileWriter::move_to`] can give it
+    /// another one.
     #[doc(hidden)]
     pub fn may_move(&mut self) {
         self.eden.may_move = true;
     }
 
-    /// Chooses another name, in a directory with the same policies. False: the file is bound to the shard on which it has begun.
+    /// Chooses another name, in a directory with the same policies. False: the file is bound to the shard on
+    /// which it has begun.
     #[doc(hidden)]
     pub fn move_to(&mut self, directory: &Directory, name: &[u8]) -> Result<bool> {
         let is_bound = self.eden.has_begun() || self.composer.is_planned();
@@ -102,8 +107,8 @@ impl FileWriter {
         })
     }
 
-    /// Says whether the file begins with all bytes of the version that [`FileWriter::publish`] replaces. If so, mounts let readers of that
-    /// version follow ([`crate::FileReader::grows_from`]).
+    /// Says whether the file begins with all bytes of the version that [`FileWriter::publish`] replaces. If
+    /// so, mounts let readers of that version follow ([`crate::FileReader::grows_from`]).
     pub fn only_appends(&mut self, appends: bool) {
         self.eden.appends = appends;
     }
@@ -136,8 +141,9 @@ impl FileWriter {
         }
     }
 
-    /// Makes everything durable under a name that is deleted in the same instant. No reader sees it there, but it can be read by
-    /// its inode, undeleted and purged. Once no host runs 0.2.0 or earlier, that purge leaves the past of the directory whole.
+    /// Makes everything durable under a name that is deleted in the same instant. No reader sees it there,
+    /// but it can be read by its inode, undeleted and purged. Once no host runs 0.2.0 or earlier, that purge
+    /// leaves the past of the directory whole.
     ///
     /// # Errors
     /// `Exists`: the name is taken. You can call this again unless [`FileWriter::has_failed`].
@@ -157,14 +163,16 @@ impl FileWriter {
         })
     }
 
-    /// Begins the file on the cluster now. From then on it can be written and [parked](FileWriter::park) without its directory.
+    /// Begins the file on the cluster now. From then on it can be written and [parked](FileWriter::park)
+    /// without its directory.
     #[doc(hidden)]
     pub fn outlive_directory(&mut self) -> BoxFuture<'_, Result<()>> {
         self.may_move();
         Box::pin(self.eden.begin_if_empty())
     }
 
-    /// Makes everything durable without a name, where no purge finds it. The file must not be empty. `None`: a host runs 0.3.0 or earlier.
+    /// Makes everything durable without a name, where no purge finds it. The file must not be empty. `None`:
+    /// a host runs 0.3.0 or earlier.
     ///
     /// # Errors
     /// You can call this again unless [`FileWriter::has_failed`].
@@ -321,9 +329,9 @@ impl FileWriter {
 }
 
 impl Directory {
-    /// Makes an empty file that holds a name until [`FileWriter::publish`] replaces it. In the present it is an ordinary file. The past
-    /// and snapshots never have it, and when it is replaced or deleted nothing is left of it, not even its inode. If it is moved, it is
-    /// an ordinary file from then on.
+    /// Makes an empty file that holds a name until [`FileWriter::publish`] replaces it. In the present it is
+    /// an ordinary file. The past and snapshots never have it, and when it is replaced or deleted nothing is
+    /// left of it, not even its inode. If it is moved, it is an ordinary file from then on.
     ///
     /// It is an ordinary file from the start if it replaces one, or while a host runs 0.2.0 or earlier.
     #[doc(hidden)]
@@ -369,7 +377,8 @@ impl Directory {
         published(result, Crc::of(&[]), &what)
     }
 
-    /// As [`Directory::unlink_many`], but all except published regular files count as missing, once no host runs 0.3.0 or earlier.
+    /// As [`Directory::unlink_many`], but all except published regular files count as missing, once no host
+    /// runs 0.3.0 or earlier.
     #[doc(hidden)]
     pub fn unlink_published(&self, names: Vec<Bytes>) -> BoxFuture<'_, Vec<Result<()>>> {
         Box::pin(async move {

@@ -16,8 +16,9 @@ use crate::types::{CreateOptions, Unfinished};
 use crate::{Client, Directory, FileReader};
 
 impl FileWriter {
-    /// Begins the file on the cluster now. When this writer is dropped, or its process is killed, the cluster keeps what was
-    /// written for an hour, and [`Directory::resume`] continues it. Such a file borrows nothing.
+    /// Begins the file on the cluster now. When this writer is dropped, or its process is killed, the cluster
+    /// keeps what was written for an hour, and [`Directory::resume`] continues it. Such a file borrows
+    /// nothing.
     pub fn leave(&mut self) -> BoxFuture<'_, Result<Unfinished>> {
         Box::pin(async move {
             self.stay_plain()?;
@@ -35,10 +36,12 @@ impl FileWriter {
         self.append(source.stream(0), progress).await
     }
 
-    /// Copies what another file of the cluster has from [`FileWriter::written`] on. `progress` gets the bytes taken in so far.
+    /// Copies what another file of the cluster has from [`FileWriter::written`] on. `progress` gets the bytes
+    /// taken in so far.
     ///
     /// # Errors
-    /// `Changed`: the bytes before are not the beginning of `source`. After an error the file cannot be finished.
+    /// `Changed`: the bytes before are not the beginning of `source`. After an error the file cannot be
+    /// finished.
     pub async fn write_copy_rest(
         &mut self,
         source: &FileReader,
@@ -56,7 +59,8 @@ impl FileWriter {
         Ok(())
     }
 
-    /// Takes in all of a stream. `progress` is called after each of its segments. After an error the file cannot be finished.
+    /// Takes in all of a stream. `progress` is called after each of its segments. After an error the file
+    /// cannot be finished.
     pub(crate) async fn append(
         &mut self,
         mut stream: FileStream,
@@ -92,14 +96,15 @@ impl FileWriter {
 
 /// # Unfinished files
 impl Directory {
-    /// Continues a file that was left in this directory ([`FileWriter::leave`]). The new writer leaves it, too, when it is dropped.
-    /// The caller writes what comes after [`FileWriter::written`].
+    /// Continues a file that was left in this directory ([`FileWriter::leave`]). The new writer leaves it,
+    /// too, when it is dropped. The caller writes what comes after [`FileWriter::written`].
     ///
-    /// `source` has the contents of the file: the span that was in progress is read from it again. Its position stays. The file keeps
-    /// the attributes it was begun with.
+    /// `source` has the contents of the file: the span that was in progress is read from it again. Its
+    /// position stays. The file keeps the attributes it was begun with.
     ///
     /// # Errors
-    /// `Expired`: the cluster has given the file up. `Changed`: `source` differs from the span that was in progress.
+    /// `Expired`: the cluster has given the file up. `Changed`: `source` differs from the span that was in
+    /// progress.
     pub async fn resume(
         &self,
         name: impl AsRef<[u8]>,
@@ -131,7 +136,8 @@ impl Directory {
         Ok(writer)
     }
 
-    /// As [`Directory::resume`], for a copy of another file of the cluster. [`FileWriter::write_copy_rest`] writes the rest.
+    /// As [`Directory::resume`], for a copy of another file of the cluster. [`FileWriter::write_copy_rest`]
+    /// writes the rest.
     pub async fn resume_copy(
         &self,
         name: impl AsRef<[u8]>,

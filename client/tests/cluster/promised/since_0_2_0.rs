@@ -1,4 +1,5 @@
-//! The calls that 0.2.0 added, each made once. `cargo xtask api` checks their types; this checks that they work, also on other threads.
+//! The calls that 0.2.0 added, each made once. `cargo xtask api` checks their types; this checks that they
+//! work, also on other threads.
 
 use std::fs::File;
 use std::path::Path;

@@ -1,4 +1,5 @@
-//! The calls that 0.5.0 added to `Client`, each made once. `cargo xtask api` checks their types; this test checks that they work.
+//! The calls that 0.5.0 added to `Client`, each made once. `cargo xtask api` checks their types; this test
+//! checks that they work.
 
 use std::num::NonZeroU16;
 use std::time::Duration;

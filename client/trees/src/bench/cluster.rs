@@ -1,4 +1,4 @@
-//! The operations of a run, as calls of the client.
+//! The benchmark operations, implemented with the client library.
 
 use eggs_client::{Directory, Replace};
 
@@ -6,7 +6,7 @@ use super::contents::{Contents, compare};
 use super::{BenchStep, Work};
 use crate::{About, ClusterPath, PurgeOnly, PurgeOptions, RemoveOptions, Result, Trees};
 
-/// `path` is that of `directory`.
+/// Runs one benchmark operation in `directory`, whose path is `path`.
 pub(super) async fn run(
     directory: &Directory,
     path: &ClusterPath,
@@ -47,14 +47,15 @@ pub(super) async fn run(
     }
 }
 
-/// Removes the directory of a run, and returns whether its files are purged.
+/// Removes the directory of a run, and returns whether its files were purged.
 ///
-/// The directory itself is not purged, because the one above could then no longer be listed as of earlier instants.
+/// The directory itself is not purged, because its parent could then no longer be listed as of earlier
+/// instants.
 pub(super) async fn clean(trees: &Trees, path: &ClusterPath) -> Result<bool> {
     let directory = trees.client.directory(path).await.about(path)?;
     let mut listing = directory.list(eggs_client::ListOptions::default());
     while let Some(page) = listing.next_page().await.about(path)? {
-        // `remove` below tries again, and reports what is refused.
+        // Ignore errors: `remove` below tries again, and reports what fails.
         directory.unlink_many(page.into_iter().map(|entry| entry.name).collect()).await;
     }
     let is_purged = trees.purge(path, &PurgeOptions::new().only(Some(PurgeOnly::Below))).await.is_ok();

@@ -1,10 +1,11 @@
-//! The bytes of the files of a run. They cannot be compressed, no two pages are alike, and making them costs almost no time.
+//! Generates the contents of the benchmark's files. They are incompressible, no two pages are alike, and
+//! generating them takes almost no time.
 
 use std::fmt::Display;
 
 use crate::{Error, Result};
 
-/// Files are written and read in chunks of this size. Each job has one in memory.
+/// Files are written and read in chunks of this size. Each job holds one chunk in memory.
 pub(super) const CHUNK_BYTES: usize = 1 << 20;
 const PAGE_BYTES: usize = 4096;
 
@@ -19,7 +20,7 @@ impl Contents {
         Contents(chunk)
     }
 
-    /// A chunk of a file. Each page begins with its offset and the number of the file.
+    /// Returns a chunk of a file. Each page begins with its offset and the number of the file.
     pub(super) fn of(&mut self, file: u64, offset: u64, length: usize) -> &[u8] {
         let pages = self.0.chunks_mut(PAGE_BYTES).take(length.div_ceil(PAGE_BYTES));
         for (page, offset) in pages.zip((offset..).step_by(PAGE_BYTES)) {
@@ -30,7 +31,7 @@ impl Contents {
     }
 }
 
-/// Fails unless what was read of the file at `path` is what was written.
+/// Fails unless the value read from the file at `path` equals the value that was written.
 pub(super) fn compare<T: PartialEq>(read: T, written: T, path: impl Display) -> Result {
     if read == written {
         Ok(())

@@ -1,4 +1,4 @@
-//! The operations of a run, as system calls.
+//! The benchmark operations, implemented with system calls.
 
 use std::fs::{self, File};
 use std::io::{Read as _, Write as _};
@@ -34,7 +34,8 @@ fn write(path: &Path, work: &Work, contents: &mut Contents) -> Result {
 fn read(path: &Path, work: &Work, contents: &mut Contents) -> Result {
     let mut file = File::open(path).about(path.display())?;
     let mut read = Vec::new();
-    // Otherwise the page cache would answer. A filesystem in memory ignores the advice.
+    // Evict the file, so that the read is not served from the page cache. An in-memory filesystem ignores the
+    // advice.
     let _ = fadvise(&file, 0, None, Advice::DontNeed);
     compare(file.metadata().about(path.display())?.len(), work.bytes, path.display())?;
     for chunk in work.chunks() {

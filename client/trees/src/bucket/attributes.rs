@@ -1,6 +1,8 @@
-//! The metadata in which objects have the attributes of files (docs/internals/formats.md). `to_object` writes it, `from_object` reads it.
+//! The object metadata that stores the attributes of files (docs/internals/formats.md). `to_object` writes
+//! it, and `from_object` reads it.
 //!
-//! Time, mode and owner have the forms of rclone. What a bucket has no place for is in one more value, the [`Extra`].
+//! Time, mode and owner use rclone's formats. Attributes that a bucket has no place for are stored in one
+//! additional value, the [`Extra`].
 
 use std::collections::BTreeMap;
 
@@ -14,34 +16,35 @@ use serde::{Deserialize, Serialize};
 use crate::xattrs::{self, Xattrs};
 
 pub(super) const FIELDS: [&str; 5] = ["mtime", "mode", "uid", "gid", "crc32"];
-/// Has the id of the export that has written the object.
+/// Metadata key that holds the id of the export that wrote the object.
 pub(super) const EXPORT: &str = "export";
 pub(super) const EXTRA: &str = "eggsfs";
-/// Marks a blob of Azure as a directory.
+/// Metadata key that marks an Azure blob as a directory.
 pub(super) const FOLDER: &str = "hdi_isfolder";
 pub(super) const CONTENT_TYPE: &str = "content-type";
-/// The type that s3fs gives to markers of directories.
+/// The content type that s3fs gives to directory markers.
 pub(super) const DIRECTORY_TYPE: &str = "application/x-directory";
 const TYPE_BITS: u32 = 0o170_000;
 
-/// It is stored as JSON.
+/// File attributes that have no standard place in an object. Stored as JSON in the metadata value `EXTRA`.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Extra {
     /// The [`seal`] of the metadata.
     pub seal: String,
-    /// The [`fingerprint`] of the file's extended attributes, also of those that have found no room.
+    /// The [`fingerprint`] of the file's extended attributes, including attributes that did not fit into the
+    /// object.
     pub of: String,
-    /// Those of [`FIELDS`] whose names the file's own metadata has taken.
+    /// The values of the [`FIELDS`] whose names are already used by the file's own user metadata.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub fields: eggs_cloud::Metadata,
-    /// Without the headers that the object has itself.
+    /// The file's S3 record, without the headers that the object itself carries.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub record: Option<Record>,
-    /// Not every server stores those of the object.
+    /// A copy of the object's tags, because not every server stores tags.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub tags: Tags,
-    /// All `user.*` attributes came from S3.
+    /// Whether all `user.*` attributes came from S3.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub noted: bool,
     /// The other extended attributes, with their values in base64.
@@ -49,7 +52,8 @@ pub(super) struct Extra {
     pub xattrs: BTreeMap<String, String>,
 }
 
-/// It changes when a program such as s3fs changes an object, and keeps the metadata that it does not know.
+/// Returns a hash of the `FIELDS` in `metadata`. The stored hash stops matching when a program such as s3fs
+/// changes an object but keeps the metadata that it does not know.
 pub(super) fn seal(metadata: &eggs_cloud::Metadata) -> String {
     short_hash(FIELDS.iter().map(|name| metadata.get(*name).map_or(&[][..], String::as_bytes)))
 }
@@ -78,17 +82,18 @@ pub(super) fn record_in(xattrs: &Xattrs) -> Option<Record> {
     serde_json::from_slice(record::find(xattrs, record::RECORD)?).ok()
 }
 
-/// No object gives privileges to a program.
+/// Returns whether `xattr` can grant privileges to a program. Such attributes are never imported from an
+/// object.
 pub(super) fn is_privilege(xattr: &[u8]) -> bool {
     xattr.starts_with(b"security.")
 }
 
-/// The type of an object whose file has none.
+/// Returns the default content type, for an object whose file has no content type.
 pub(super) fn usual_type(key: &str, kind: InodeType) -> &'static str {
     if kind == InodeType::Directory { DIRECTORY_TYPE } else { media_type::of_name(key.as_bytes()) }
 }
 
-/// The mode of a file or directory whose object has none.
+/// Returns the default mode, for a file or directory whose object has no mode.
 pub(super) fn usual_mode(kind: InodeType) -> u32 {
     if kind == InodeType::Directory { 0o755 } else { 0o644 }
 }
@@ -101,7 +106,9 @@ pub(super) fn type_bits(kind: InodeType) -> u32 {
     }
 }
 
-/// rclone writes a mode in octal, and s3fs in decimal. Only one reading has the type bits of `kind`. Any other `mode` means something else.
+/// Parses the `mode` metadata. rclone writes a mode in octal, and s3fs in decimal, and only one of the two
+/// readings has the type bits of `kind`. Returns `None` for any other value, which must have a different
+/// meaning.
 pub(super) fn mode(text: &str, kind: InodeType) -> Option<u32> {
     let mut readings =
         [8, 10].into_iter().filter_map(|radix| u16::from_str_radix(text, radix).ok()).map(u32::from);

@@ -1,6 +1,7 @@
 //! Decides whether a file and an object are the same.
 //!
-//! An imported file has a note of its object, and of the attributes that it got. While both are unchanged, the listing is enough.
+//! An imported file has a note, in an extended attribute, that records its object and the attributes that the
+//! file got. While both are unchanged, the bucket listing is enough for the comparison.
 
 use bytes::Bytes;
 use eggs_client::{Metadata, NewAttributes, file_time};
@@ -14,14 +15,15 @@ use super::{Job, attributes};
 use crate::Result;
 use crate::xattrs::{self, Xattrs};
 
-/// Whether an object has a mode, so that the note covers the file's mode, owner and ACL.
+/// Whether an object specifies a mode. If it does, the note also covers the file's mode, owner and ACL.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Access {
     Stated,
     Unknown,
 }
 
-/// S3 keeps the ETag when only metadata changes, so the note also has the object's time.
+/// Builds the note that links an imported file to its object. S3 keeps the ETag when only metadata changes,
+/// so the note also has the object's modification time.
 fn note(listed: &Listed, attributes: NewAttributes, mut xattrs: Xattrs, access: Access) -> String {
     let NewAttributes { mode, uid, gid, mtime } = attributes;
     xattrs.retain(|(name, _)| access == Access::Stated || !acl::is_acl(name));
@@ -37,7 +39,7 @@ fn note(listed: &Listed, attributes: NewAttributes, mut xattrs: Xattrs, access: 
 
 pub(super) fn add_note(imported: &mut Imported, listed: &Listed, stated: &Stated) {
     let access = if stated.mode.is_some() { Access::Stated } else { Access::Unknown };
-    // The listing may be out of date.
+    // Use the ETag of the fetched object, because the listing may be out of date.
     let mut listed = listed.clone();
     listed.etag.clone_from(&stated.object.etag);
     let note = note(&listed, imported.attributes, imported.xattrs.clone(), access);
@@ -55,7 +57,8 @@ pub(super) fn has_note(job: &Job, file: &Metadata, listed: &Listed, access: Acce
         && record::find(&file.xattrs, SOURCE_ETAG).is_some_and(is_current)
 }
 
-/// What the object of a file or directory says. `None`: it has other contents, or is gone.
+/// Returns the attributes stated by the object `key` if it has the same contents as `file`. Returns `None` if
+/// it has different contents, or was deleted.
 pub(super) async fn with_same_contents(
     job: &Job,
     key: &str,
@@ -109,7 +112,8 @@ pub(super) async fn is_sent(job: &Job, key: &str, file: &Metadata, listed: &List
     let stated = match describe_if_same(job, key, file, listed.size).await {
         Ok(Some(stated)) => stated,
         Ok(None) => return Ok(false),
-        // A damaged object is replaced. A denied one is not: a key that may not read would send every file in every run.
+        // Replace a damaged object. Do not replace an object whose read was denied, because credentials
+        // without read access would then send every file in every run.
         Err(error) if error.kind() == ErrorKind::Away && error.may_concern_one_key() => return Ok(false),
         Err(error) => return Err(job.read_failure(key, &error)),
     };
@@ -119,7 +123,8 @@ pub(super) async fn is_sent(job: &Job, key: &str, file: &Metadata, listed: &List
     if stated.is_ours || !has_access {
         return Ok(has_access && stated.extra.of == attributes::fingerprint(&xattrs));
     }
-    // The object of another program may have more than the file.
+    // An object written by another program may have more attributes than the file, so check only that it has
+    // all of the file's attributes.
     let has = stated.with_tags(job, key).await?.imported(job, file.crc.unwrap_or_default(), None).xattrs;
     let headers = |xattrs: &Xattrs| attributes::record_in(xattrs).unwrap_or_default().headers;
     let has_headers = headers(&has);
@@ -127,7 +132,7 @@ pub(super) async fn is_sent(job: &Job, key: &str, file: &Metadata, listed: &List
         && headers(&xattrs).iter().all(|(name, value)| has_headers.get(name) == Some(value)))
 }
 
-/// Whether two states of a file or directory give the same object.
+/// Returns whether two states of a file or directory would result in the same object.
 pub(super) fn is_unchanged(before: &Metadata, now: &Metadata) -> bool {
     let state = |of: &Metadata| {
         let contents = (!of.is_directory()).then_some((of.inode, of.mtime));

@@ -1,4 +1,4 @@
-//! Makes a directory of the cluster like a bucket.
+//! Synchronizes a directory of the cluster with a bucket.
 
 mod object;
 
@@ -22,9 +22,10 @@ use crate::{About, ClusterPath, Error, Result, SyncChange, TreePath};
 struct Fetch {
     job: Arc<Job>,
     has_entries: AtomicBool,
-    /// What is removed after everything was copied. A directory comes after what is in it.
+    /// The entries to remove after everything was copied. A directory comes after its contents.
     removals: Mutex<Vec<Removal>>,
-    /// Until the removals are done, a file may have the name of a directory of the bucket, or the reverse.
+    /// Whether name conflicts may be deferred to a second pass. Until the removals are done, a file may have
+    /// the name of a directory in the bucket, or the reverse.
     may_wait: bool,
     is_waiting: AtomicBool,
 }
@@ -34,26 +35,27 @@ struct Removal {
     name: Bytes,
     target: InodeId,
     key: String,
-    /// The object `key` exists, but marks a directory.
+    /// Whether the object `key` exists, but is only a directory marker.
     has_folder_blob: bool,
 }
 
 struct Node {
-    /// `None`: a dry run has not made it.
+    /// The directory in the cluster, or `None` if a dry run has not created it.
     directory: Option<Directory>,
-    /// The directory above, until this one is found or made in it.
+    /// The parent directory and the name in it, used to look up or create this directory.
     above: Option<(Directory, Bytes)>,
     exists: bool,
     is_in_bucket: bool,
-    /// Its marker has no `/` at its end.
+    /// Whether the directory's marker object has no trailing `/`.
     has_folder_blob: bool,
-    /// It is empty, or ends with a `/`.
+    /// The directory's key prefix, which is empty or ends with a `/`.
     key: String,
     path: TreePath,
     below: TreePath,
 }
 
-/// Names what only the bucket has. A run that has copied nothing asks for no more than the listing.
+/// Reports what the bucket has that an import does not copy. This is skipped if the run copied nothing, so
+/// that such a run requests nothing but the listing.
 pub(super) async fn report_extras(job: &Job) -> Result {
     let has_copied = job.summary.lock().copied.files > 0;
     let extras = if has_copied { job.bucket.extras().await } else { Vec::new() };
@@ -72,7 +74,7 @@ pub(super) async fn run(job: &Arc<Job>, destination: &ClusterPath) -> Result {
     }
     let first = job.bucket.list("", None).await.map_err(|error| Error::of_bucket(address, &error))?;
     let is_empty = first.objects.is_empty() && first.directories.is_empty() && first.next.is_none();
-    // Mostly the prefix was mistyped. With a mistyped bucket, the listing has failed.
+    // An empty prefix is usually a typo. With a mistyped bucket name, the listing would already have failed.
     if is_empty && address.has_prefix() {
         return Err(Error::refused(address, "there are no objects below it"));
     }
@@ -112,7 +114,7 @@ pub(super) async fn run(job: &Arc<Job>, destination: &ClusterPath) -> Result {
             removals.into_iter().partition(|removal| removal.target.is_directory());
         job.run.each(files, |removal| fetch.remove_file(removal)).await?;
         for Removal { directory, name, key, .. } in directories.into_iter().filter(|_| !job.options.dry_run) {
-            // What is excluded stays, and so does its directory.
+            // Excluded entries are kept, so their directory may not be empty and is then kept too.
             let removed = directory.rmdir(name).await.map(drop).or_else(|error| {
                 if error.refusal() == Some(Refusal::NotEmpty) { Ok(()) } else { Err(error) }
             });
@@ -158,7 +160,8 @@ impl Visitor for Fetch {
                 job.run.is_refused(object::apply_marker(job, &key, directory, &node.path).await)?;
             entered.broken |= is_refused;
             if is_refused && !node.exists {
-                // The original may be private.
+                // The marker's attributes could not be applied. Make the new directory private, because the
+                // original may be private.
                 let changes = AttributeChanges { mode: Some(0o700), ..AttributeChanges::default() };
                 job.run.client().set_attributes_inode(directory.inode(), changes).await.about(&node.path)?;
             }
@@ -231,7 +234,8 @@ impl Fetch {
         }
     }
 
-    /// `None`: something of the other kind has the name, and will be removed first.
+    /// Passes `made` through, but returns `None` if the name is taken by an entry of the other kind (file or
+    /// directory), which will be removed first.
     fn unless_in_the_way<T>(&self, made: Result<T>) -> Result<Option<T>> {
         match made {
             Err(error)
@@ -306,7 +310,8 @@ impl Fetch {
         Ok(())
     }
 
-    /// A listing may lag, so this asks for the object itself.
+    /// Removes a file that the bucket listing lacks. A listing may lag, so this first checks that the object
+    /// really does not exist.
     async fn remove_file(&self, removal: Removal) -> Result {
         let Removal { directory, name, target, key, has_folder_blob } = removal;
         let job = &self.job;

@@ -10,7 +10,7 @@ use super::from_object::Stated;
 use super::merge::{End, Item, Pair};
 use crate::Result;
 
-/// Whether the metadata of an object say that it is a directory.
+/// Returns whether an object's metadata marks it as a directory.
 pub(super) async fn is_marked(job: &Job, key: &str, listed: &Listed) -> Result<bool> {
     if listed.size > 0 || job.bucket.address().provider() != Provider::Azure {
         return Ok(false);
@@ -20,7 +20,8 @@ pub(super) async fn is_marked(job: &Job, key: &str, listed: &Listed) -> Result<b
     Ok(mark.is_some_and(|mark| mark.eq_ignore_ascii_case("true")))
 }
 
-/// Takes such objects out of the pairs of an import, and adds them to the directories of `objects`.
+/// Removes directory marker objects from the pairs of an import, and adds them to the directories of
+/// `objects`.
 pub(super) async fn take(job: &Job, directory: &str, objects: &mut End, pairs: &mut [Pair]) -> Result {
     let found = try_join_all(pairs.iter().map(|pair| is_folder(job, directory, objects, pair))).await?;
     for ((name, object, _), is_folder) in pairs.iter_mut().zip(found) {
@@ -37,7 +38,8 @@ async fn is_folder(job: &Job, directory: &str, objects: &End, (name, object, fil
     let Some(Item::Object(listed)) = object else { return Ok(false) };
     let key = format!("{directory}{}", listed.name);
     let is_folder = if listed.size == 0 && objects.directories.contains_key(name) {
-        // EggsFS stores an empty file beside a directory as it does any other.
+        // An empty object beside a directory is a marker unless it has a CRC, because EggsFS stores such an
+        // empty file like any other file.
         let is_file = |object| Stated::of(object, &key, InodeType::File).crc.is_some();
         head(job, &key).await.map(|found| !found.is_some_and(is_file))
     } else if file.is_none() {
@@ -45,7 +47,8 @@ async fn is_folder(job: &Job, directory: &str, objects: &End, (name, object, fil
     } else {
         Ok(false)
     };
-    // An error of this key comes again when it is fetched as a file, and is reported then.
+    // Ignore an error that concerns only this key. It occurs again when the key is fetched as a file, and is
+    // reported then.
     is_folder.or_else(|error| if error.is_final() { Err(error) } else { Ok(false) })
 }
 

@@ -16,29 +16,30 @@ use crate::xattrs::{self, Xattrs};
 use crate::{NotKept, Result};
 
 const XATTR_NAME_BYTES_MAX: usize = 255;
-/// What servers answer for an object that was stored without a type.
+/// The content types that servers report for an object that was stored without a type.
 const UNKNOWN_TYPES: [&str; 3] = ["application/octet-stream", "binary/octet-stream", "blob"];
 
-/// What an object says about its file or directory.
+/// The attributes that an object states for its file or directory.
 pub(super) struct Stated {
     pub object: Object,
     kind: InodeType,
-    /// EggsFS has written the object, and no other program has changed it since.
+    /// Whether EggsFS wrote the object, and no other program has changed it since.
     pub is_ours: bool,
     pub extra: Extra,
-    /// Without the mask of an ACL.
+    /// The permission bits, without the mask of an ACL applied.
     pub mode: Option<u32>,
     pub uid: Option<u32>,
     pub gid: Option<u32>,
     pub mtime: Option<Time>,
-    /// Any program may use the name `crc32`, so this is set only if `is_ours`.
+    /// The CRC of the contents. Any program may use the metadata name `crc32`, so this is set only if
+    /// `is_ours`.
     pub crc: Option<u32>,
-    /// `None`: the server refuses to show them.
+    /// The object's tags, or `None` if the server refuses to return them.
     tags: Option<Tags>,
     usual_type: &'static str,
 }
 
-/// What a file or directory gets from its object.
+/// The attributes that a file or directory gets from its object.
 pub(super) struct Imported {
     pub attributes: NewAttributes,
     pub xattrs: Xattrs,
@@ -60,7 +61,8 @@ impl Stated {
             object.headers.get(CONTENT_TYPE).is_some_and(|stated| stated.starts_with(DIRECTORY_TYPE));
         let bare_mode = |text: &str| text.parse().ok().filter(|mode| is_of_s3fs && *mode <= 0o7777);
         let mode = field("mode").and_then(|text| attributes::mode(text, kind).or_else(|| bare_mode(text)));
-        // On its own, `uid` may mean the user of some application.
+        // Use `uid` and `gid` only together with a mode. On its own, `uid` may be the user id of some
+        // application.
         let id = |name| mode.and(field(name)?.parse().ok());
         Stated {
             kind,
@@ -77,7 +79,7 @@ impl Stated {
         }
     }
 
-    /// Asks for the object's tags, if it has any.
+    /// Fetches the object's tags, if it has any.
     pub async fn with_tags(mut self, job: &Job, key: &str) -> Result<Stated> {
         if self.object.has_tags {
             match job.bucket.tags(key).await {
@@ -93,7 +95,9 @@ impl Stated {
         self.mtime.unwrap_or_else(|| file_time(self.object.modified))
     }
 
-    /// `crc` is that of the contents. `existing` has these contents already, and keeps what the object does not say.
+    /// Computes the attributes for the imported file or directory. `crc` is the CRC of the contents.
+    /// `existing` is a file that already has these contents, and keeps the attributes that the object does
+    /// not state.
     pub fn imported(&self, job: &Job, crc: u32, existing: Option<&Metadata>) -> Imported {
         let (mut xattrs, has_all) = match existing.filter(|existing| self.may_be_copy_of(existing)) {
             Some(original) => (attributes::xattrs_of(original), true),
@@ -120,7 +124,8 @@ impl Stated {
         let gid = self.gid.unwrap_or(usual.gid);
         let mut attributes = NewAttributes { mode, uid, gid, mtime: None };
         if self.kind != InodeType::Directory {
-            // No object makes a program run as its owner.
+            // An object must never make a program run as its owner, so clear setuid and setgid unless the
+            // file already has exactly these attributes.
             attributes.mode &= if attributes == usual { 0o7777 } else { 0o1777 };
             attributes.mtime = Some(self.file_mtime().0);
         }
@@ -132,7 +137,8 @@ impl Stated {
         Imported { attributes, xattrs, lacks }
     }
 
-    /// A restore over the original must not remove attributes that had no room in the object, or that 0.3.0 did not send.
+    /// Returns whether the object may have been exported from `file`. A restore over the original must not
+    /// remove attributes that did not fit into the object, or that 0.3.0 did not send.
     fn may_be_copy_of(&self, file: &Metadata) -> bool {
         let is_imported = record::find(&file.xattrs, SOURCE_ETAG).is_some();
         let may_be_older = self.extra.seal.is_empty() && !is_imported;
@@ -140,7 +146,7 @@ impl Stated {
             && (may_be_older || self.extra.of == attributes::fingerprint(&attributes::xattrs_of(file)))
     }
 
-    /// The second value is false if the object has more.
+    /// Returns the extended attributes for the file, and whether they include everything that the object has.
     fn xattrs(&self, crc: u32) -> (Xattrs, bool) {
         let decoded =
             |(name, value): (&String, &String)| Some((name.clone(), BASE64.decode(value.as_bytes()).ok()?));
@@ -153,7 +159,7 @@ impl Stated {
         let count = stated.len();
         let mut xattrs =
             stated.into_iter().map(|(name, value)| (name.into(), value.into())).collect::<Xattrs>();
-        // The other half is for the record and the tags.
+        // Use at most half of the xattr limit. The other half is reserved for the record and the tags.
         let mut room = XATTR_BYTES_MAX / 2;
         xattrs.retain(|(name, value)| {
             room = room.saturating_sub(name.len() + value.len());
@@ -161,7 +167,8 @@ impl Stated {
         });
         let has_all = xattrs.len() == count && self.tags.is_some();
         xattrs.extend(properties::noted(&xattrs).filter(|_| is_noted));
-        // Notes count only beside a record, for which the object may have had no room.
+        // Notes are valid only together with a record. The record may not have fit into the object, so create
+        // an empty one if necessary.
         let has_notes = record::find(&xattrs, properties::NOTED).is_some();
         let bare = has_notes.then(|| Record { of: (self.object.size, crc), ..Record::default() });
         xattrs.extend(self.record(crc).or(bare).as_ref().map(Record::to_xattr));
@@ -176,7 +183,7 @@ impl Stated {
         !(is_extra || name == FOLDER || self.is_ours && is_field)
     }
 
-    /// `None`: the original had none.
+    /// Returns the S3 record for the file, or `None` if the exported original had no record.
     fn record(&self, crc: u32) -> Option<Record> {
         let header = |name: &str| self.object.headers.get(name).map(String::as_str);
         let mut headers = Record::with_headers(header).unwrap_or_default().headers;
@@ -197,7 +204,8 @@ impl Stated {
     }
 }
 
-/// Clients take an ETag without a dash for the MD5 of the contents. Under SSE-KMS and SSE-C it is not, so it gets a dash.
+/// Returns the ETag to store for an imported object. Clients assume that an ETag without a dash is the MD5 of
+/// the contents. Under SSE-KMS and SSE-C it is not, so a dash is added.
 fn etag_to_keep(object: &Object) -> String {
     let is_of_s3 = object.etag.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-');
     if object.etag.is_empty() || !is_of_s3 {

@@ -1,11 +1,12 @@
-//! Counts what an export leaves out. A round sees only what has changed, so it corrects the count of the round before.
+//! Counts the entries that an export leaves out. A round sees only what has changed, so it adjusts the count
+//! of the previous round.
 
 use eggs_proto::pb;
 use parking_lot::Mutex;
 
 use crate::TreePath;
 
-/// Why an entry has no object, or no complete one.
+/// The reason why an entry has no object, or only an incomplete object.
 #[derive(Clone, Copy)]
 pub(super) enum Reason {
     Name,
@@ -13,7 +14,7 @@ pub(super) enum Reason {
     Attributes,
 }
 
-/// Whether the tree has such an entry now, and had it in the round before.
+/// Whether the tree has a left-out entry now, and whether it had that entry in the previous round.
 #[derive(Clone, Copy)]
 pub(super) struct Presence {
     pub now: bool,
@@ -27,7 +28,8 @@ pub(super) struct Tally {
 }
 
 impl Tally {
-    /// Continues the count of the round before. It starts from zero without such a count, or if new paths must be found.
+    /// Continues the count of the previous round. Starts from zero if there is no such count, or if new paths
+    /// must be found for it.
     pub fn after(before: Option<pb::LeftOut>) -> Tally {
         let before = before.filter(|before| {
             !before

@@ -1,4 +1,5 @@
-//! Symbolic links as s3fs and blobfuse store them: the object has the target, and its metadata say that it is a link.
+//! Symbolic links as s3fs and blobfuse store them: the object contains the target, and its metadata marks it
+//! as a link.
 
 use eggs_client::{Metadata, NewAttributes};
 use eggs_cloud::{ErrorKind, Listed, Object};
@@ -8,10 +9,11 @@ use super::Job;
 use super::from_object::Stated;
 use crate::{About, Result};
 
-/// `rclone --links` adds this to the name of a link. Such an object stays a file, from which rclone makes the link again.
+/// Suffix that `rclone --links` adds to the name of a link. Such an object is imported as a regular file,
+/// from which rclone can recreate the link.
 const RCLONE_SUFFIX: &str = ".rclonelink";
 
-/// The attributes of the link that an object is. `None`: it is a file.
+/// Returns the link's attributes if `object` represents a symbolic link, or `None` if it is a regular file.
 pub(super) fn attributes(job: &Job, object: &Object, key: &str) -> Option<NewAttributes> {
     let stated = Stated::of(object.clone(), key, InodeType::Symlink);
     let is_marked = object.metadata.get("is_symlink").is_some_and(|mark| mark == "true");
@@ -20,7 +22,7 @@ pub(super) fn attributes(job: &Job, object: &Object, key: &str) -> Option<NewAtt
     is_link.then(|| NewAttributes { mode: 0o777, ..stated.imported(job, 0, None).attributes })
 }
 
-/// Whether both are links, with the same target.
+/// Returns whether `link` and the object `key` are both symbolic links with the same target.
 pub(super) async fn are_same(job: &Job, key: &str, link: &Metadata, listed: &Listed) -> Result<bool> {
     if !link.is_symlink() || link.size != listed.size {
         return Ok(false);

@@ -1,7 +1,8 @@
 //! Lists a directory of the cluster or of a bucket, and pairs the names of two such listings.
 //!
-//! Azure lists names in the order of UTF-16, and all others in that of UTF-8. The two differ only for characters beyond U+FFFF, such as
-//! emoji. So names with those are deferred: they are paired after all others.
+//! Azure lists names in UTF-16 order, and all other servers in UTF-8 order. The two orders differ only for
+//! characters beyond U+FFFF, such as emoji. Names with such characters are therefore deferred: they are
+//! paired after all other names.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -15,13 +16,13 @@ use eggs_s3_core::key;
 use super::Job;
 use crate::{Error, Result, TreePath, walk};
 
-/// Names that are worked on together.
+/// Maximum number of names that are processed together.
 const PAIRS_MAX: usize = 1024;
 
-/// Anything but a directory.
+/// A listed entry that is not a directory.
 pub(super) enum Item {
     Object(Listed),
-    /// The target of an entry, and what it leads to.
+    /// An entry in the cluster: its target inode, and the metadata of the file that it leads to.
     File(InodeId, Box<Metadata>),
 }
 
@@ -35,22 +36,23 @@ enum Pages {
     Cluster(Box<Listing>, TreePath),
 }
 
-/// One end of a directory.
+/// One side of a directory that is being synchronized: its listing in the source or in the destination.
 pub(super) struct End {
     pages: Pages,
     items: VecDeque<(Bytes, Item)>,
     deferred: BTreeMap<Bytes, Item>,
     last: Option<Bytes>,
     marker: Option<Listed>,
-    /// The files seen so far that are stored under their [second names](key::beside). They are paired under their own.
+    /// The files seen so far that are stored under their [second names](key::beside), because a directory has
+    /// the same name. They are paired under their own names.
     pub beside: BTreeSet<Bytes>,
-    /// The directories that an empty object of the same name marks. `folder_blobs::take` finds them.
+    /// The directories that are marked by an empty object of the same name. `folder_blobs::take` finds them.
     pub folder_blobs: BTreeSet<Bytes>,
-    /// Those seen so far. In a bucket they have no inode.
+    /// The subdirectories seen so far. In a bucket they have no inode.
     pub directories: BTreeMap<Bytes, InodeId>,
-    /// The names of those seen so far.
+    /// The names of the placeholders seen so far.
     pub placeholders: BTreeSet<Bytes>,
-    /// Something could not be listed, and that was reported.
+    /// Whether part of the directory could not be listed. The error has already been reported.
     pub is_broken: bool,
 }
 
@@ -70,7 +72,7 @@ impl End {
         }
     }
 
-    /// Without a key, it is empty.
+    /// Creates the listing of the bucket directory `key`, or an empty listing if `key` is `None`.
     pub fn in_bucket(key: Option<&str>) -> End {
         End::of(key.map(|key| Pages::Bucket(key.to_owned(), None)))
     }
@@ -81,7 +83,7 @@ impl End {
         }))
     }
 
-    /// Limits a directory of the cluster to some names.
+    /// Limits the listing of a cluster directory to `names`.
     pub fn only(mut self, names: Option<SomeNames>) -> End {
         self.pages = match self.pages {
             Pages::Cluster(listing, path) => Pages::Cluster(Box::new(listing.only(names)), path),
@@ -90,7 +92,8 @@ impl End {
         self
     }
 
-    /// The empty object with the key of this directory. It is listed first.
+    /// Takes the directory's marker, the empty object whose key is the directory's key. The marker is listed
+    /// first.
     pub async fn marker(&mut self, job: &Job) -> Result<Option<Listed>> {
         self.peek(job).await?;
         Ok(self.marker.take())
@@ -114,7 +117,8 @@ impl End {
         Ok(self.items.front().map(|(name, _)| name.clone()))
     }
 
-    /// The object `a` waits until the listing has passed `a/`, so that `directories` says whether there is such a directory, too.
+    /// Returns whether another page must be fetched before the next item is paired. The object `a` waits
+    /// until the listing has passed `a/`, so that `directories` shows whether there is also a directory `a`.
     fn needs_page(&self) -> bool {
         match (&self.pages, self.items.front()) {
             (Pages::Ended, _) | (Pages::Cluster(..), Some(_)) => false,
@@ -175,7 +179,7 @@ impl End {
                             let name = self.last.insert(own.unwrap_or(entry.name)).clone();
                             self.items.push_back((name, Item::File(entry.target, Box::new(found))));
                         }
-                        // It was removed since it was listed, or purged from the past.
+                        // The file was removed since it was listed, or purged from history.
                         None => {
                             self.is_broken |= job
                                 .run
@@ -193,12 +197,14 @@ impl End {
     }
 }
 
-/// `None`: this is not a second name.
+/// Returns the real name of a file that is stored under the second name `second`, or `None` if this is not a
+/// second name.
 pub(super) fn own_name(second: &Bytes) -> Option<Bytes> {
     key::of_name(second, true).filter(|own| own.len() < second.len()).map(|own| second.slice(..own.len()))
 }
 
-/// What must be listed to pair these names as a whole listing does. `None`: everything, since a second name is paired by its neighbours.
+/// Returns the names that must be listed to pair `names` the same way as a full listing would. Returns `None`
+/// if everything must be listed, because the pairing of a second name depends on its neighbours.
 pub(super) fn with_second_names(mut names: BTreeSet<Bytes>) -> Option<SomeNames> {
     if names.iter().any(|name| name.contains(&1)) {
         return None;
@@ -208,12 +214,14 @@ pub(super) fn with_second_names(mut names: BTreeSet<Bytes>) -> Option<SomeNames>
     Some(SomeNames::new(names))
 }
 
-/// In UTF-8, only characters beyond U+FFFF have such bytes.
+/// Returns whether `name` has a character beyond U+FFFF. In UTF-8, only such characters have a byte of 0xf0
+/// or more.
 fn is_deferred(name: &[u8]) -> bool {
     name.iter().any(|&byte| byte >= 0xf0)
 }
 
-/// The next names of either end, in order; none at the end.
+/// Returns the next batch of names from either side, paired and in order. The batch is empty once both
+/// listings have ended.
 pub(super) async fn next_pairs(job: &Job, source: &mut End, destination: &mut End) -> Result<Vec<Pair>> {
     let mut pairs = Vec::new();
     while pairs.len() < PAIRS_MAX {
@@ -227,7 +235,7 @@ pub(super) async fn next_pairs(job: &Job, source: &mut End, destination: &mut En
     Ok(pairs)
 }
 
-/// The directories of either end, once all pairs were taken.
+/// Returns the subdirectories of either side, paired by name. Call this after all pairs were taken.
 pub(super) fn directories(
     source: End,
     mut destination: End,

@@ -1,4 +1,5 @@
-//! Makes a bucket like a directory of the cluster. What the bucket has is known from its listing, or from an earlier view of the directory.
+//! Makes a bucket like a directory of the cluster. What the bucket has is known from its listing, or from an
+//! earlier view of the directory.
 
 mod markers;
 
@@ -34,7 +35,7 @@ struct Sender {
 
 struct Node {
     now: Option<InodeId>,
-    /// As [`End::directories`] has it of the destination.
+    /// As [`MergeSide::directories`] has it of the destination.
     known: Option<InodeId>,
     /// It is empty, or ends with a `/`.
     key: String,
@@ -173,7 +174,8 @@ fn is_link(item: &Item) -> bool {
 }
 
 impl Sender {
-    /// The names of a large directory that an export must compare. `None`: all. A sync must see whether its source is empty.
+    /// The names of a large directory that an export must compare. `None`: all. A sync must see whether its
+    /// source is empty.
     async fn changed_names(&self, node: &Node, changes: Option<&Changes>) -> Result<Option<SomeNames>> {
         let earlier = self.earlier.as_ref().filter(|_| self.export.is_some());
         let (Some((earlier, census)), Some(directory), Some(changes)) = (earlier, node.now, changes) else {

@@ -1,4 +1,5 @@
-//! Describes a file or directory as an object. Metadata has little room, so the attributes are added in the order of their importance.
+//! Describes a file or directory as an object. Metadata has little room, so the attributes are added in the
+//! order of their importance.
 
 use bytes::Bytes;
 use data_encoding::BASE64;
@@ -73,7 +74,8 @@ impl NewObject {
         let provider = self.provider;
         let sent = record.headers.iter().filter(|(name, value)| is_header(name, value, provider));
         self.description.headers.extend(sent.map(|(name, value)| (name.clone(), value.clone())));
-        // Every object has a type, so only the record shows that its file had one. Some servers take only ASCII.
+        // Every object has a type, so only the record shows that its file had one. Some servers take only
+        // ASCII.
         record.headers.retain(|name, value| {
             name == CONTENT_TYPE || !value.is_ascii() || !is_header(name, value, provider)
         });

@@ -1,7 +1,8 @@
 //! Repeats the moves of the source at the destination, so that their files are not sent again.
 //!
-//! Nothing depends on this: the sync that follows compares whatever was moved, and copies what could not be. The old path of a move is
-//! looked up in the history of the destination, so the order of the moves hardly matters, and a move that was made is not made twice.
+//! Nothing depends on this: the sync that follows compares whatever was moved, and copies what could not be.
+//! The old path of a move is looked up in the history of the destination, so the order of the moves hardly
+//! matters, and a move that was made is not made twice.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! What followers know of a destination. It is a key of that directory (docs/internals/formats.md), so any host can continue.
+//! What followers know of a destination. It is a key of that directory (docs/internals/formats.md), so any
+//! host can continue.
 
 use std::ops::Range;
 use std::time::Duration;

@@ -21,7 +21,8 @@ const MADE_BY: &str = "sync --follow";
 /// How long a snapshot keeps what a confirmed round replaces.
 const FORMER_STATE_KEPT: Duration = Duration::from_secs(30 * 24 * 3600);
 
-/// The directory that becomes like `from`, and its path without links. It is made, unless an earlier round has `found` it.
+/// The directory that becomes like `from`, and its path without links. It is made, unless an earlier round
+/// has `found` it.
 pub(super) async fn find(
     client: &Client,
     from: &ClusterPath,
@@ -148,7 +149,8 @@ impl Replica {
         self.trees.create_snapshot(&format!("before-follow-{}", now.0), &self.path, &options).await.map(drop)
     }
 
-    /// Returns the name of a snapshot that has the present state, and whether it is new. `at` is the instant of the source.
+    /// Returns the name of a snapshot that has the present state, and whether it is new. `at` is the instant
+    /// of the source.
     pub(super) async fn keep_state(&self, at: Time) -> Result<(String, bool)> {
         let client = &self.trees.client;
         // Rounds that are killed before their end must not leave one more each.

@@ -1,4 +1,5 @@
-//! Chooses the instant of the source that a round copies. As for exports, a tree that is half removed or half undeleted must wait.
+//! Chooses the instant of the source that a round copies. As for exports, a tree that is half removed or half
+//! undeleted must wait.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,5 @@
-//! Finds the copies in a cluster that no follower keeps current. The snapshots of their rounds say where they are.
+//! Finds the copies in a cluster that no follower keeps current. The snapshots of their rounds say where they
+//! are.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,7 +19,8 @@ use crate::error::unless_missing;
 const LATE_AFTER: Duration = Duration::from_secs(2 * 3600);
 
 impl Trees {
-    /// For people: the path of each copy that no [`Follower`](super::Follower) keeps current, with the reason.
+    /// For people: the path of each copy that no [`Follower`](super::Follower) keeps current, with the
+    /// reason.
     pub fn stopped_followers(&self) -> BoxFuture<'_, Result<Vec<String>>> {
         Box::pin(async move {
             let snapshots = self.client.snapshots().await?.into_iter();

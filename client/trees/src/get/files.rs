@@ -1,4 +1,5 @@
-//! Fetches files into a local directory. Small files are read in batches, and one thread writes a whole batch.
+//! Fetches files into a local directory. Small files are read in batches, and one thread writes a whole
+//! batch.
 
 use std::collections::VecDeque;
 use std::ffi::OsStr;
@@ -25,8 +26,8 @@ const BATCH_FILES: usize = 128;
 const BATCH_BYTES: usize = 4 << 20;
 /// Batches that are being written at the same time.
 const BATCHES_IN_FLIGHT: usize = 2;
-/// The most memory that the small files of a directory take from the budget: for the windows of the library that reads
-/// them, and for these batches.
+/// The most memory that the small files of a directory take from the budget: for the windows of the library
+/// that reads them, and for these batches.
 const MANY_ROOM: u64 = 24 << 20;
 
 /// Copies files of the cluster into local directories.
@@ -201,7 +202,8 @@ impl Downloader {
         Ok(broken)
     }
 
-    /// Copies to a destination that was named. A device or pipe is written to, and of a link the target is replaced.
+    /// Copies to a destination that was named. A device or pipe is written to, and of a link the target is
+    /// replaced.
     pub(crate) async fn fetch_exactly(&self, path: &ClusterPath, file: FileReader, local: PathBuf) -> Result {
         if self.no_clobber && local.symlink_metadata().is_ok() {
             return Err(Error::refused(local.display(), "file exists"));

@@ -1,7 +1,9 @@
-//! Large files, which continue where an interrupted run stopped; and the directory that such a run has left half filled.
+//! Large files, which continue where an interrupted run stopped; and the directory that such a run has left
+//! half filled.
 //!
-//! An interrupted run leaves a partial file beside the destination, and a note ([`crate::local::notes`]) that names the file in
-//! the cluster. That file never changes, so the next run checks the partial file against its CRCs and appends the rest.
+//! An interrupted run leaves a partial file beside the destination, and a note ([`crate::local::notes`]) that
+//! names the file in the cluster. That file never changes, so the next run checks the partial file against
+//! its CRCs and appends the rest.
 
 use std::fs::File;
 use std::io;
@@ -20,7 +22,8 @@ use crate::local::write::Attributes;
 use crate::transfer::{RESUMED_BYTES_MIN, Transfer, Underway, can_continue};
 use crate::{About, ClusterPath, Error, Event, Restart, Result};
 
-/// `STATX_MNT_ID_UNIQUE`, a number that no later mount gets; before Linux 6.8 `STATX_MNT_ID`, which a later one may get.
+/// `STATX_MNT_ID_UNIQUE`, a number that no later mount gets; before Linux 6.8 `STATX_MNT_ID`, which a later
+/// one may get.
 const MOUNT_ID: StatxFlags = StatxFlags::from_bits_retain(0x4000 | 0x1000);
 
 /// Returns false, and does nothing, when no note can be written.
@@ -160,8 +163,8 @@ fn real_file_path(local: &Path) -> Option<PathBuf> {
     Some(above.canonicalize().ok()?.join(local.file_name()?))
 }
 
-/// Names the boot of this host and the mount of the file system. While both are the same, nothing that was written to the file
-/// can have been lost.
+/// Names the boot of this host and the mount of the file system. While both are the same, nothing that was
+/// written to the file can have been lost.
 fn lasting(file: &File) -> Option<String> {
     let boot = boot_id()?;
     let found = statx(file, "", AtFlags::EMPTY_PATH, MOUNT_ID).ok()?;
@@ -182,7 +185,8 @@ pub(crate) fn is_half_filled(directory: &Path) -> bool {
         && matches!(note_about(directory), Some((_, Some(Begun::Directory { inode }))) if inode == found.ino())
 }
 
-/// Makes a directory that gets its attributes once it is filled. The note tells the next run if this one is interrupted.
+/// Makes a directory that gets its attributes once it is filled. The note tells the next run if this one is
+/// interrupted.
 pub(crate) fn begin_to_fill(directory: &Path) -> Option<Note> {
     let (mut note, _) = note_about(directory)?;
     // If this fails, entering the directory reports why.

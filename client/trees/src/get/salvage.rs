@@ -1,6 +1,7 @@
 //! Copies the readable parts of damaged files out of the cluster.
 //!
-//! An incomplete copy does not get the modification time of its original. Otherwise a later sync would take it for an intact copy.
+//! An incomplete copy does not get the modification time of its original. Otherwise a later sync would take
+//! it for an intact copy.
 
 use std::fs::File;
 use std::ops::Range;

@@ -1,9 +1,9 @@
 //! Partial files that killed runs have left beside what they copied.
 //!
-//! A run keeps its partial files locked, so those that can be locked have no writer any more. That is not so on a file system that
-//! hosts share without sharing their locks, or that has no locks. There a writer shows by changing its file: one that has not
-//! changed for a day is left over. Partial files of large files are kept longer, because the next run continues them
-//! ([`super::notes`]).
+//! A run keeps its partial files locked, so those that can be locked have no writer any more. That is not so
+//! on a file system that hosts share without sharing their locks, or that has no locks. There a writer shows
+//! by changing its file: one that has not changed for a day is left over. Partial files of large files are
+//! kept longer, because the next run continues them ([`super::notes`]).
 
 use std::fs::{self, File, Metadata, TryLockError};
 use std::os::unix::ffi::OsStrExt as _;
@@ -34,7 +34,8 @@ pub(crate) fn remove_leftovers(directory: &Path) {
     remove_by(SystemTime::now(), directory, KEPT_FOR);
 }
 
-/// Removes the partial files that no run is writing, also those that one could continue: the directory is to be removed.
+/// Removes the partial files that no run is writing, also those that one could continue: the directory is to
+/// be removed.
 pub(crate) fn remove_unused(directory: &Path) {
     remove_by(SystemTime::now(), directory, UNCHANGED_FOR);
 }
@@ -79,7 +80,8 @@ mod tests {
 
     const LARGE: &str = ".eggsctl-0123456789abcdef.partial";
     const OF_ANOTHER_HOST: &str = ".eggsctl-00000000-0123456789abcdef.partial";
-    /// As version 0.1.0 names them. No process of this host has such an id, but one of another host or container may.
+    /// As version 0.1.0 names them. No process of this host has such an id, but one of another host or
+    /// container may.
     const OF_VERSION_0_1_0: &str = ".eggsctl-4999999-7.partial";
 
     /// Of a process of this host that has ended.

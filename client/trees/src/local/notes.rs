@@ -1,8 +1,9 @@
-//! Notes in the user's state directory: what the next run needs to continue a transfer that was interrupted (docs/internals/formats.md).
+//! Notes in the user's state directory: what the next run needs to continue a transfer that was interrupted
+//! (docs/internals/formats.md).
 //!
-//! A process keeps its note locked (flock) while it works on the transfer. The kernel releases the lock however the process ends,
-//! so a note without a lock belongs to an interrupted transfer, and two processes never continue the same one. Where no notes can
-//! be written, transfers cannot be continued.
+//! A process keeps its note locked (flock) while it works on the transfer. The kernel releases the lock
+//! however the process ends, so a note without a lock belongs to an interrupted transfer, and two processes
+//! never continue the same one. Where no notes can be written, transfers cannot be continued.
 
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder, File, Metadata, OpenOptions};
@@ -28,7 +29,8 @@ const OPENED_MAX: usize = 8;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Begun {
-    /// A file that is sent to a cluster, or copied within it, made from `source`. The cookie lets any process write it.
+    /// A file that is sent to a cluster, or copied within it, made from `source`. The cookie lets any process
+    /// write it.
     Put { file: u64, cookie: u64, source: Identity },
     /// A file that is fetched into `partial`. `written` names the boot and mount in which that was written.
     Get { cluster: String, file: u64, partial: OsString, partial_inode: u64, written: Option<String> },
@@ -36,8 +38,8 @@ pub(crate) enum Begun {
     Directory { inode: u64 },
 }
 
-/// Tells whether the source of a copy has changed. Programs can set the modification time of a local file, but not the time of its last
-/// change.
+/// Tells whether the source of a copy has changed. Programs can set the modification time of a local file,
+/// but not the time of its last change.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Identity {
     inode: u64,
@@ -61,8 +63,9 @@ impl Identity {
         }
     }
 
-    /// Of a file in the cluster. Its contents never change, but its attributes do, and an unfinished copy keeps those that it was begun
-    /// with. Size and times are 0: an earlier `eggsctl` that finds the note takes it for that of no local file, and starts over.
+    /// Of a file in the cluster. Its contents never change, but its attributes do, and an unfinished copy
+    /// keeps those that it was begun with. Size and times are 0: an earlier `eggsctl` that finds the note
+    /// takes it for that of no local file, and starts over.
     pub(crate) fn of_copy(source: InodeId, attributes: NewAttributes, xattrs: &[(Bytes, Bytes)]) -> Identity {
         let NewAttributes { mode, uid, gid, mtime } = attributes;
         let numbers = format!("{mode} {uid} {gid} {mtime:?}");
@@ -81,8 +84,8 @@ pub(crate) struct Note {
 }
 
 impl Note {
-    /// Locks the note about a transfer, and returns what an interrupted run has written there. `None` when another process has the
-    /// lock, or no notes can be written.
+    /// Locks the note about a transfer, and returns what an interrupted run has written there. `None` when
+    /// another process has the lock, or no notes can be written.
     pub(crate) fn take(about: &[&[u8]]) -> Option<(Note, Option<Begun>)> {
         Note::take_in(&folder()?, about)
     }

@@ -1,7 +1,9 @@
-//! Partial files. What is copied to this host is written under a temporary name beside its own, and renamed when it is complete.
+//! Partial files. What is copied to this host is written under a temporary name beside its own, and renamed
+//! when it is complete.
 //!
-//! A writer keeps its partial file locked (flock), so that no other run takes it for a leftover ([`super::leftovers`]). The kernel
-//! releases the lock however the writer ends. docs/internals/formats.md has the names.
+//! A writer keeps its partial file locked (flock), so that no other run takes it for a leftover
+//! ([`super::leftovers`]). The kernel releases the lock however the writer ends. docs/internals/formats.md
+//! has the names.
 
 use std::ffi::OsStr;
 use std::fs::{self, File, OpenOptions, TryLockError};
@@ -83,8 +85,8 @@ pub(crate) fn open(path: &Path) -> io::Result<File> {
     Ok(File::from(rustix::fs::open(path, flags, Mode::empty())?))
 }
 
-/// The temporary name of a file or link that is not complete yet. Dropping this removes what has the name, unless that is for a
-/// later run.
+/// The temporary name of a file or link that is not complete yet. Dropping this removes what has the name,
+/// unless that is for a later run.
 #[derive(Debug)]
 pub(crate) struct Partial {
     path: PathBuf,
@@ -92,7 +94,8 @@ pub(crate) struct Partial {
 }
 
 impl Partial {
-    /// Creates a file in the same directory as `local`. It is locked until the returned `File` and its clones are closed.
+    /// Creates a file in the same directory as `local`. It is locked until the returned `File` and its clones
+    /// are closed.
     pub(crate) fn create(local: &Path) -> io::Result<(Partial, File)> {
         Partial::create_file(local, false)
     }
@@ -124,8 +127,9 @@ impl Partial {
         Ok(partial)
     }
 
-    /// The file that an interrupted run has left at `path`. Whoever can write to the directory may have put another one there: so it
-    /// must be a regular file of this user, with this inode and no second name. Anything else is removed.
+    /// The file that an interrupted run has left at `path`. Whoever can write to the directory may have put
+    /// another one there: so it must be a regular file of this user, with this inode and no second name.
+    /// Anything else is removed.
     pub(crate) fn resume(path: PathBuf, inode: u64) -> io::Result<(Partial, File)> {
         let file = open(&path)?;
         if let Err(TryLockError::WouldBlock) = file.try_lock() {
@@ -198,8 +202,8 @@ impl Partial {
         Ok(())
     }
 
-    /// Gives the file a second name, which replaces nothing. NFS has this instead of such a rename. Dropping `self` removes the
-    /// temporary name.
+    /// Gives the file a second name, which replaces nothing. NFS has this instead of such a rename. Dropping
+    /// `self` removes the temporary name.
     fn link(self, local: &Path) -> io::Result<()> {
         fs::hard_link(&self.path, local)
     }

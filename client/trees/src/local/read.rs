@@ -14,7 +14,8 @@ use super::partial::is_partial;
 use crate::xattrs::{self, Xattrs};
 use crate::{About, Error, NotKept, Result};
 
-/// Entries of a directory that are read together: enough for all batches of small files that are sent at once.
+/// Entries of a directory that are read together: enough for all batches of small files that are sent at
+/// once.
 const ENTRIES_AT_ONCE: usize = 32 * 512;
 /// Seconds since 1970 at which files of the cluster can have been modified.
 const SECONDS: RangeInclusive<i64> = i64::MIN / 1_000_000_000..=i64::MAX / 1_000_000_000;
@@ -34,8 +35,8 @@ impl LocalFile {
         Ok(LocalFile { metadata, ..self })
     }
 
-    /// Refuses a file that changed while it was read, since the copy would mix old and new contents. Called before the
-    /// copy gets its name.
+    /// Refuses a file that changed while it was read, since the copy would mix old and new contents. Called
+    /// before the copy gets its name.
     pub(crate) fn check_unchanged(&self) -> Result {
         match std::fs::metadata(&self.path) {
             Ok(now) if !is_changed(&self.metadata, &now) => Ok(()),
@@ -70,8 +71,8 @@ pub(crate) struct LocalPage {
     pub(crate) rest: Option<ReadDir>,
 }
 
-/// Reads the next entries of a directory; `rest` comes from the call before. Partial files are left out: another run
-/// writes them, or has left them.
+/// Reads the next entries of a directory; `rest` comes from the call before. Partial files are left out:
+/// another run writes them, or has left them.
 pub(crate) fn read_some(local: &Path, rest: Option<ReadDir>) -> std::io::Result<LocalPage> {
     let mut entries = rest.map_or_else(|| std::fs::read_dir(local), Ok)?;
     let mut found = Vec::new();

@@ -30,7 +30,8 @@ pub(crate) fn is_root() -> bool {
     rustix::process::geteuid().is_root()
 }
 
-/// Whether the disk has accepted an owner or permissions. Disks that have neither, such as FAT, refuse them, and that is no failure.
+/// Whether the disk has accepted an owner or permissions. Disks that have neither, such as FAT, refuse them,
+/// and that is no failure.
 fn is_taken(set: std::io::Result<()>) -> std::io::Result<bool> {
     match set.as_ref().err().and_then(Errno::from_io_error) {
         Some(Errno::PERM | Errno::NOSYS | Errno::NOTSUP) => Ok(false),
@@ -66,7 +67,8 @@ impl Attributes {
         let refused = xattrs::give(file, &self.xattrs, has.is_file().then_some(self.mtime));
         let mode = xattrs::mode_without_acl(&refused, self.mode);
         if let Some(modified) = system_time(self.mtime) {
-            // File systems on libfuse 2, such as exfat-fuse, ignore a modification time that comes without an access time.
+            // File systems on libfuse 2, such as exfat-fuse, ignore a modification time that comes without an
+            // access time.
             file.set_times(FileTimes::new().set_modified(modified).set_accessed(has.accessed()?))?;
         }
         let has_mode = is_taken(file.set_permissions(Permissions::from_mode(mode & 0o7777 & !unsafe_bits)))?;
@@ -85,7 +87,8 @@ impl Attributes {
     }
 }
 
-/// Refuses a name that a new file must not take: that of a directory or of a link to one, and with `no_clobber` any that exists.
+/// Refuses a name that a new file must not take: that of a directory or of a link to one, and with
+/// `no_clobber` any that exists.
 pub(crate) fn check_replaceable(local: &Path, no_clobber: bool) -> std::io::Result<()> {
     match local.symlink_metadata() {
         Ok(_) if local.is_dir() => Err(Errno::ISDIR.into()),
@@ -94,8 +97,8 @@ pub(crate) fn check_replaceable(local: &Path, no_clobber: bool) -> std::io::Resu
     }
 }
 
-/// Makes a pipe, socket or device with the attributes of the original. It is not opened, since that may wait forever. Returns `None` if it
-/// is a device, and this user may not make any.
+/// Makes a pipe, socket or device with the attributes of the original. It is not opened, since that may wait
+/// forever. Returns `None` if it is a device, and this user may not make any.
 pub(crate) fn make_special_file(
     local: &Path,
     special: SpecialFile,

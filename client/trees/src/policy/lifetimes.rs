@@ -35,8 +35,8 @@ impl Lifetimes {
         is_endless && self.versioning.is_none() && !self.unset_versioning && self.unset.is_empty()
     }
 
-    /// The change for a directory with these policies. `None` if it only unsets what the directory does not have. So `unset all` also works
-    /// before the cluster knows these policies.
+    /// The change for a directory with these policies. `None` if it only unsets what the directory does not
+    /// have. So `unset all` also works before the cluster knows these policies.
     pub fn change_of(&self, policies: &DirectoryPolicies) -> Option<LifetimeChange> {
         let own = policies.own.retention.clone().unwrap_or_default();
         let said = own.before.iter().filter_map(|former| former.kept).chain(own.kept).collect::<Vec<_>>();

@@ -75,7 +75,8 @@ pub fn shortages(policies: &Policies, disks: &[BlockServiceInfo]) -> Vec<Shortag
     warnings
 }
 
-/// Returns a warning if spans of some size would get less parity on disks under the policies `after` than under `before`.
+/// Returns a warning if spans of some size would get less parity on disks under the policies `after` than
+/// under `before`.
 pub(super) fn lower_parity(before: &Policies, after: &Policies) -> Option<String> {
     policy::longest_span(after).filter(|(_, layout)| layout.storage_class != u32::from(CLASS_CLOUD))?;
     let old_rules = &before.span.as_ref()?.rules;

@@ -63,7 +63,8 @@ impl Uploader {
         let Carried { attributes, more } = self.carried(local, xattrs);
         let NewAttributes { mode, uid, gid, .. } = attributes;
         let mut passed_on = Permissions { mode, uid, gid, xattrs: more.xattrs.clone() };
-        // The original's own setgid bit and default ACL have had their effect. Applied again, they would open files that were closed since.
+        // The original's own setgid bit and default ACL have had their effect. Applied again, they would open
+        // files that were closed since.
         passed_on.xattrs.retain(|xattr| xattr.0 == acl::DEFAULT && !xattrs.contains(xattr));
         passed_on.mode &= self.above.as_ref().map_or(0, |above| above.mode & acl::SETGID);
         match parent.mkdir_with(name, Some(attributes), more).await {

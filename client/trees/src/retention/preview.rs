@@ -31,7 +31,8 @@ pub struct Collectable {
     /// The same for names that only snapshots keep.
     pub pinned_names: u64,
     pub pinned_bytes: u64,
-    /// Nothing else is removed before this time, as policies and snapshots are now. `None`: nothing else ever is.
+    /// Nothing else is removed before this time, as policies and snapshots are now. `None`: nothing else ever
+    /// is.
     pub next: Option<Time>,
     /// An estimate ran out of time, so there may be more.
     pub is_partial: bool,
@@ -40,8 +41,8 @@ pub struct Collectable {
 }
 
 impl Trees {
-    /// Finds what the collector would remove now in a directory and below, and reports each name as [`Event::Collectable`].
-    /// Changes nothing.
+    /// Finds what the collector would remove now in a directory and below, and reports each name as
+    /// [`Event::Collectable`]. Changes nothing.
     pub fn collectable<'a>(&'a self, path: &'a ClusterPath) -> Operation<'a, Collectable> {
         Box::pin(async move {
             let run = Run::new(self);
@@ -59,9 +60,9 @@ impl Trees {
     }
 }
 
-/// After a change of policies: asks the janitor to look below the directory soon, and estimates what it will remove. With `at_once`
-/// the policies hold now, otherwise when no earlier one that keeps more still does. `None` if nothing is removed until all hosts are
-/// upgraded.
+/// After a change of policies: asks the janitor to look below the directory soon, and estimates what it will
+/// remove. With `at_once` the policies hold now, otherwise when no earlier one that keeps more still does.
+/// `None` if nothing is removed until all hosts are upgraded.
 pub(crate) async fn collect_and_estimate(
     run: &Run,
     path: &ClusterPath,

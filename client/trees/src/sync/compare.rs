@@ -1,5 +1,5 @@
-//! The attributes that are compared. A directory of the destination is remembered as a few numbers for each name,
-//! however long that is.
+//! The attributes that are compared. A directory of the destination is remembered as a few numbers for each
+//! name, however long that is.
 
 use std::collections::{HashMap, HashSet};
 use std::fs::File;
@@ -19,8 +19,8 @@ use crate::xattrs::{self, Mirrored, Xattrs};
 
 const READ_BYTES: usize = 1 << 20;
 const SECOND: i64 = 1_000_000_000;
-/// The nanoseconds to which file systems round times: FAT, old and remote ones, exFAT, some remote ones, UDF, NTFS. Each divides
-/// those before it.
+/// The nanoseconds to which file systems round times: FAT, old and remote ones, exFAT, some remote ones, UDF,
+/// NTFS. Each divides those before it.
 const TIME_STEPS: [i64; 6] = [2 * SECOND, SECOND, 10_000_000, 1_000_000, 1_000, 100];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -44,8 +44,8 @@ pub(crate) struct State {
     kind: Kind,
     size: u64,
     pub(crate) mtime: Time,
-    /// The coarsest step that its file system may round times to. Programs can set a round modification time anywhere, but only the
-    /// file system sets the time of the last change. So both must be round.
+    /// The coarsest step that its file system may round times to. Programs can set a round modification time
+    /// anywhere, but only the file system sets the time of the last change. So both must be round.
     time_step: i64,
     /// Only for a file or link in the cluster.
     pub(crate) crc: Option<u32>,
@@ -253,7 +253,8 @@ impl Fingerprints {
         self.hasher.hash_one((name, (!state.is_link()).then_some(mode), owner, mirrored))
     }
 
-    /// A number for each extended attribute that this user can copy, since the destination may have more of them than the source.
+    /// A number for each extended attribute that this user can copy, since the destination may have more of
+    /// them than the source.
     fn xattrs_of(&self, name: &[u8], state: &State) -> impl Iterator<Item = u64> {
         // A local link gets none.
         let has_own = !state.is_link() || self.has_crcs;
@@ -269,8 +270,9 @@ impl Fingerprints {
         source.rounded(step).into_iter().any(|time| self.has(name, source, &Stamp::Time(time)))
     }
 
-    /// Whether a file with this name and size exists, and the contents must be compared. Unless checksums are asked for, that is so if a local file
-    /// has the time of the source rounded, although its file system does not seem to round that much.
+    /// Whether a file with this name and size exists, and the contents must be compared. Unless checksums are
+    /// asked for, that is so if a local file has the time of the source rounded, although its file system
+    /// does not seem to round that much.
     pub(crate) fn may_be_same(&self, name: &[u8], source: &State) -> bool {
         let has_time = |step| self.has_time(name, source, step);
         source.kind.has_contents()
@@ -295,7 +297,8 @@ impl Fingerprints {
     fn has_other_etag(&self, name: &[u8], source: &State) -> bool {
         let has_any = self.has(name, source, &Stamp::AnyEtag);
         let mut steps = TIME_STEPS.into_iter().chain([self.time_step]);
-        // A local disk may not store ETags. A local file without one is compared by its time, or not at all if it is the source.
+        // A local disk may not store ETags. A local file without one is compared by its time, or not at all
+        // if it is the source.
         match source.etag() {
             Some(etag) if has_any => !self.has(name, source, &Stamp::Etag(etag)),
             Some(_) => self.has_crcs || !steps.any(|step| self.has_time(name, source, step)),
@@ -303,8 +306,8 @@ impl Fingerprints {
         }
     }
 
-    /// `same` is the result of comparing the contents; without it, sizes and times decide, and within the cluster checksums, too. ETags
-    /// count in both cases.
+    /// `same` is the result of comparing the contents; without it, sizes and times decide, and within the
+    /// cluster checksums, too. ETags count in both cases.
     pub(crate) fn difference(&self, name: &[u8], source: &State, same: Option<bool>) -> Difference {
         let names = if source.is_directory() { &self.directories } else { &self.others };
         if !names.contains(&self.hasher.hash_one(name)) {

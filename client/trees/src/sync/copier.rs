@@ -69,7 +69,8 @@ impl Copier {
         }
     }
 
-    /// For a local source. If the cluster's user has a uid and gid, copies get those, and another owner is no difference.
+    /// For a local source. If the cluster's user has a uid and gid, copies get those, and another owner is no
+    /// difference.
     pub(crate) fn uploading(self) -> Copier {
         let owner = self.transfer.client().owner();
         Copier { owner, keeps_owners: self.keeps_owners && owner.is_none(), ..self }
@@ -140,7 +141,8 @@ impl Copier {
         Ok(there)
     }
 
-    /// Compares the contents of a file or link with those of the one at the other end that has its name and size.
+    /// Compares the contents of a file or link with those of the one at the other end that has its name and
+    /// size.
     pub(crate) async fn same_contents(
         &self,
         to: &WriteEnd,
@@ -165,8 +167,9 @@ impl Copier {
 
     /// Whether a file that has the contents of `item` must be replaced, to make a hard link or to split one.
     ///
-    /// Links to names outside the copy stay, as between backups made with `cp -al`. A file that has one name in the source loses them
-    /// if its new attributes would reach them, or if a past state is restored within the cluster.
+    /// Links to names outside the copy stay, as between backups made with `cp -al`. A file that has one name
+    /// in the source loses them if its new attributes would reach them, or if a past state is restored within
+    /// the cluster.
     pub(crate) async fn has_wrong_links(
         &self,
         to: &WriteEnd,
@@ -338,7 +341,8 @@ impl Copier {
         Ok(refused)
     }
 
-    /// Removes a directory of the cluster with everything in it. Returns false if it must be removed piece by piece.
+    /// Removes a directory of the cluster with everything in it. Returns false if it must be removed piece by
+    /// piece.
     pub(crate) async fn remove_whole(&self, to: &WriteEnd, name: &[u8]) -> Result<bool> {
         let WriteEnd::Cluster(parent, path) = to else { return Ok(false) };
         let tree = (&path.join(name)).into();

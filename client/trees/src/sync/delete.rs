@@ -1,7 +1,7 @@
 //! Removes what the source does not have, after everything was copied.
 //!
-//! The names were noted while the source was read, so nothing is removed because the source was removed or renamed
-//! later.
+//! The names were noted while the source was read, so nothing is removed because the source was removed or
+//! renamed later.
 
 use std::sync::Arc;
 

@@ -1,9 +1,11 @@
 //! Lets a sync between two clusters skip what has changed at neither end since an earlier one.
 //!
-//! A directory of the destination is *known* if the earlier sync has left it as the copy of its original. Two directories with one name
-//! in a known one are known, too, if both have had that name since. Only the totals are read for this, not the history.
+//! A directory of the destination is *known* if the earlier sync has left it as the copy of its original. Two
+//! directories with one name in a known one are known, too, if both have had that name since. Only the totals
+//! are read for this, not the history.
 //!
-//! Both ends are asked. So whatever an interrupted sync or another program has done to the destination is compared again.
+//! Both ends are asked. So whatever an interrupted sync or another program has done to the destination is
+//! compared again.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -30,14 +32,15 @@ pub(crate) struct Earlier {
     source: Since,
     /// The instant at which it began.
     destination: Since,
-    /// Known directories by their originals, whatever their names are: the top, and those that were moved at both ends.
+    /// Known directories by their originals, whatever their names are: the top, and those that were moved at
+    /// both ends.
     copies: HashMap<InodeId, InodeId>,
     pass: Mutex<Pass>,
     waiting_links: Mutex<HashSet<LinkedFile>>,
 }
 
-/// A new hard link does not count as a change of the directories with the other names of its file. So it waits until one of those is
-/// found, or else it would become a file of its own.
+/// A new hard link does not count as a change of the directories with the other names of its file. So it
+/// waits until one of those is found, or else it would become a file of its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Pass {
     /// Visits what has changed.
@@ -79,7 +82,8 @@ impl Earlier {
         }
     }
 
-    /// `paired` is the copy that the [`Pair`] of `original` names. `None`: the two must be compared with all that is below them.
+    /// `paired` is the copy that the [`Pair`] of `original` names. `None`: the two must be compared with all
+    /// that is below them.
     pub(crate) async fn known(
         &self,
         original: InodeId,
@@ -97,7 +101,8 @@ impl Earlier {
         Ok(from.zip(to).map(|(from, to)| Known::of(from, to)))
     }
 
-    /// Whether a file that must be copied waits for [`Pass::Last`], because the destination may have it under another name.
+    /// Whether a file that must be copied waits for [`Pass::Last`], because the destination may have it under
+    /// another name.
     pub(crate) fn holds_back(&self, transfer: &Transfer, entry: &Entry) -> bool {
         let is_old = entry.metadata.as_ref().is_some_and(|file| file.created_at <= self.source.time);
         let Some(file) = LinkedFile::of_entry(entry).filter(|_| is_old) else { return false };

@@ -51,7 +51,8 @@ impl Location {
         }
     }
 
-    /// The directory that becomes like `source`. If this end was typed with a `/` at its end, that is in it, under the name of the source.
+    /// The directory that becomes like `source`. If this end was typed with a `/` at its end, that is in it,
+    /// under the name of the source.
     pub(crate) fn for_source(&self, source: &Location) -> Result<Location> {
         Ok(match self {
             Location::Local(path) if path.as_os_str().as_bytes().ends_with(b"/") => {
@@ -87,7 +88,8 @@ pub(crate) enum ReadEnd {
 }
 
 impl ReadEnd {
-    /// Refuses a directory above the user's grants. It lists only the way to them, so all else would seem to be deleted.
+    /// Refuses a directory above the user's grants. It lists only the way to them, so all else would seem to
+    /// be deleted.
     pub(crate) async fn check_whole(&self, client: &Client) -> Result {
         let ReadEnd::Cluster(inode, path) = self else { return Ok(()) };
         if client.reads_all_of(*inode).await.about(path)? {
@@ -168,7 +170,8 @@ pub(crate) async fn source(view: &View, end: &Location) -> Result<(ReadEnd, Stat
     }
 }
 
-/// Refuses ends between which a mount leads. Returns the local file system that the copy stays in, if it must stay in one.
+/// Refuses ends between which a mount leads. Returns the local file system that the copy stays in, if it must
+/// stay in one.
 pub(crate) async fn check_mounts(
     view: &View,
     source: &Location,
@@ -187,7 +190,8 @@ pub(crate) async fn check_mounts(
     Ok(one_file_system.then(|| local::device(&local::real_path(local))).flatten())
 }
 
-/// Checks the destination, and makes the directories above it. `from` is the source, unless that is in another cluster.
+/// Checks the destination, and makes the directories above it. `from` is the source, unless that is in
+/// another cluster.
 pub(crate) async fn destination(
     view: &View,
     end: &Location,
@@ -303,8 +307,8 @@ impl PageReader {
                 let mut not_kept = Vec::new();
                 for entry in page.into_iter().flatten() {
                     let Some(found) = &entry.metadata else {
-                        // Now it was removed since it was listed. In the past it was there, and was purged after it
-                        // had been moved: it must not be removed from the destination.
+                        // Now it was removed since it was listed. In the past it was there, and was purged
+                        // after it had been moved: it must not be removed from the destination.
                         if self.is_past {
                             let reason = "that version is not kept any more";
                             self.run.tolerate(Error::refused(path.join(&entry.name), reason))?;

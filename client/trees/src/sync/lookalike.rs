@@ -1,5 +1,6 @@
-//! Finds the files that a rollback or a follower must copy although size, time and CRC-32 agree. Files that end with their own CRC, as
-//! gzip's do, often have the same one. History says which files may have changed, and only those are read.
+//! Finds the files that a rollback or a follower must copy although size, time and CRC-32 agree. Files that
+//! end with their own CRC, as gzip's do, often have the same one. History says which files may have changed,
+//! and only those are read.
 
 use eggs_client::{Directory, Entry, Metadata};
 use eggs_proto::{InodeId, Time};

@@ -14,11 +14,11 @@ use crate::{ClusterPath, Error, Result, TreePath};
 options! {
     /// Options of [`Trees::sync`](crate::Trees::sync). All are off by default.
     pub struct SyncOptions {
-        /// Removes what the source does not have, after everything was copied. Nothing is removed if a part of the source could not be
-        /// read or copied, or if the source is empty.
+        /// Removes what the source does not have, after everything was copied. Nothing is removed if a part
+        /// of the source could not be read or copied, or if the source is empty.
         delete: bool,
-        /// Compares the checksums of files of the same size, not their modification times. Also reads the files of a destination in the
-        /// cluster, to find damage that the cluster does not know yet.
+        /// Compares the checksums of files of the same size, not their modification times. Also reads the
+        /// files of a destination in the cluster, to find damage that the cluster does not know yet.
         checksum: bool,
         /// Neither reads nor changes other file systems that are mounted below the local directory.
         one_file_system: bool,
@@ -26,7 +26,8 @@ options! {
         dry_run: bool,
         /// Copies no faster than this. A rate below [`SyncOptions::BYTES_PER_SECOND_MIN`] is raised to it.
         bytes_per_second: Option<u64>,
-        /// Reads the source, which must be in the cluster, as it was at this time. An unset time is the present.
+        /// Reads the source, which must be in the cluster, as it was at this time. An unset time is the
+        /// present.
         at: Time,
     }
     without setters {
@@ -45,7 +46,8 @@ impl SyncOptions {
         self
     }
 
-    /// Copies what matches, even if it is excluded. Excluded directories are not searched. Each call adds a pattern.
+    /// Copies what matches, even if it is excluded. Excluded directories are not searched. Each call adds a
+    /// pattern.
     pub fn include(mut self, pattern: SyncPattern) -> SyncOptions {
         self.include.push(pattern);
         self
@@ -67,8 +69,8 @@ impl SyncOptions {
     }
 }
 
-/// A pattern such as `*.tmp`, made with `parse`. One with a `/` is for the path below the source, and others are for names. One that
-/// ends with a `/` is for directories.
+/// A pattern such as `*.tmp`, made with `parse`. One with a `/` is for the path below the source, and others
+/// are for names. One that ends with a `/` is for directories.
 #[derive(Debug, Clone)]
 pub struct SyncPattern {
     pattern: Pattern,

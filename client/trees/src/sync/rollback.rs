@@ -1,4 +1,5 @@
-//! A rollback is a sync of a directory from its own history. It changes contents, and ends no setting of a directory (ADR 0058).
+//! A rollback is a sync of a directory from its own history. It changes contents, and ends no setting of a
+//! directory (ADR 0058).
 
 use std::fmt::Display;
 
@@ -23,8 +24,8 @@ pub(super) fn is_rollback(source: &Location, destination: &Location, at: Time) -
     !at.is_unset() && source.as_bytes() == destination.as_bytes()
 }
 
-/// Gives a directory of the source its name again, so that its settings come back with it. Reports those that cannot.
-/// `below`: its path below the top of the rollback.
+/// Gives a directory of the source its name again, so that its settings come back with it. Reports those that
+/// cannot. `below`: its path below the top of the rollback.
 pub(super) async fn bring_back(
     run: &Run,
     options: &SyncOptions,
@@ -76,7 +77,8 @@ impl Absent<'_> {
         self.found.parent.is_none_or(InodeId::is_null)
     }
 
-    /// It comes back empty. This does not depend on its settings, because they cannot all be read while it is deleted.
+    /// It comes back empty. This does not depend on its settings, because they cannot all be read while it is
+    /// deleted.
     async fn undelete(&self) -> Result {
         let undelete = async {
             let death = self.death().await?;
@@ -94,7 +96,8 @@ impl Absent<'_> {
         }
     }
 
-    /// A directory that was deleted elsewhere belongs to the history of that place. Its parent may have been replaced by `publish`.
+    /// A directory that was deleted elsewhere belongs to the history of that place. Its parent may have been
+    /// replaced by `publish`.
     async fn died_in_place(&self, death: &Death) -> eggs_client::Result<bool> {
         if death.name != self.path.name().unwrap_or_default() {
             return Ok(false);
@@ -141,7 +144,8 @@ impl Absent<'_> {
         Ok(found.and_then(|found| ClusterPath::parse(&found).ok()))
     }
 
-    /// Whether the rollback removes all that is at this path. Then its walk does not enter that directory either.
+    /// Whether the rollback removes all that is at this path. Then its walk does not enter that directory
+    /// either.
     async fn would_empty(&self, now: &ClusterPath) -> Result<bool> {
         let top_of = |path: &ClusterPath| (0..self.depth).fold(path.clone(), |path, _| path.parent());
         let top = top_of(self.path);
@@ -157,7 +161,8 @@ impl Absent<'_> {
         }
     }
 
-    /// Reports the settings that the directory which has the name lacks. A `publish` may have copied the others.
+    /// Reports the settings that the directory which has the name lacks. A `publish` may have copied the
+    /// others.
     async fn report_replaced(&self, other: InodeId) -> Result {
         let mut settings = self.settings().await?;
         if settings.is_empty() {
@@ -169,7 +174,8 @@ impl Absent<'_> {
         self.report(&settings, "was replaced by another one")
     }
 
-    /// Of a deleted directory, only the quota and the retention are found. `doctor` names its grants, exports and access keys.
+    /// Of a deleted directory, only the quota and the retention are found. `doctor` names its grants, exports
+    /// and access keys.
     async fn settings(&self) -> Result<Vec<Setting>> {
         if !self.is_deleted() {
             let settings = self.run.client().settings_of(self.found.inode).await;

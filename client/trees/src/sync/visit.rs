@@ -187,7 +187,8 @@ impl SyncTree {
         Ok(Some(Node { from, to, path, state: item.state, is_same, copy: pair.map(|pair| pair.copy) }))
     }
 
-    /// Copies some entries of a directory that differ, or sets their attributes. Returns true if something was refused.
+    /// Copies some entries of a directory that differ, or sets their attributes. Returns true if something
+    /// was refused.
     async fn page(
         &self,
         node: &mut Node,
@@ -220,7 +221,8 @@ impl SyncTree {
                 None
             };
             let mut difference = there.difference(&item.name, &item.state, same);
-            // This comes before the check of hard links, which would make the damaged file the target of new links.
+            // This comes before the check of hard links, which would make the damaged file the target of new
+            // links.
             if matches!(difference, Difference::None | Difference::Attributes) && damaged.contains(&item.name)
             {
                 if run.is_refused(Box::pin(repair::begin(&self.copier, to, &item)).await)? {
@@ -321,7 +323,8 @@ impl Visitor for SyncTree {
     type Node = Node;
 
     async fn enter(&self, node: &mut Node, entered: &mut Entered<Node>) -> Result {
-        // Equal attributes do not show that it is the same directory, unless the walk before the removal has been here.
+        // Equal attributes do not show that it is the same directory, unless the walk before the removal has
+        // been here.
         let was_visited = node.is_same && self.has_removed.load(Relaxed);
         if self.is_rollback && !was_visited && !self.options.dry_run {
             let run = &self.copier.transfer.run;

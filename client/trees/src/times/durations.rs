@@ -1,4 +1,5 @@
-//! Durations as people type and read them. `tests/fuzz` compiles this file by itself, so it imports nothing of this crate.
+//! Durations as people type and read them. `tests/fuzz` compiles this file by itself, so it imports nothing
+//! of this crate.
 
 use std::time::Duration;
 

@@ -10,12 +10,14 @@ pub enum Zone {
     /// None was named.
     Local,
     Named(TimeZone),
-    /// As `date` prints it. `CST` and `IST` mean several zones each, so it is understood only if it is that of the user's zone.
+    /// As `date` prints it. `CST` and `IST` mean several zones each, so it is understood only if it is that
+    /// of the user's zone.
     Abbreviated(String),
 }
 
 impl Zone {
-    /// Takes the zone out of a text. It is in brackets at the end, or the last word, or the word before the year, as `date` prints it.
+    /// Takes the zone out of a text. It is in brackets at the end, or the last word, or the word before the
+    /// year, as `date` prints it.
     pub fn split(text: &str) -> Option<(String, Zone)> {
         if let Some((rest, name)) = text.strip_suffix(']').and_then(|text| text.split_once('[')) {
             let named = TimeZone::get(name).ok().map(Zone::Named);

@@ -12,7 +12,8 @@ use crate::{ClusterPath, Result};
 
 pub(crate) const INTO_ITSELF: &str = "cannot copy a directory into itself";
 
-/// Attributes of a new file or directory of this process. [`Client::own_attributes`] also knows the uid and gid of the cluster's user.
+/// Attributes of a new file or directory of this process. [`Client::own_attributes`] also knows the uid and
+/// gid of the cluster's user.
 pub fn own_attributes(mode: u32) -> NewAttributes {
     let uid = rustix::process::geteuid().as_raw();
     let gid = rustix::process::getegid().as_raw();

@@ -1,5 +1,5 @@
-//! Keeps hard links in a copy. The first name of a file that is reached is copied, and the others wait for that and become links to it.
-//! Where no link can be made, they are copied too.
+//! Keeps hard links in a copy. The first name of a file that is reached is copied, and the others wait for
+//! that and become links to it. Where no link can be made, they are copied too.
 
 use std::collections::HashMap;
 use std::os::unix::fs::MetadataExt as _;
@@ -20,14 +20,16 @@ use crate::Result;
 use crate::local::partial::Partial;
 use crate::local::write::check_replaceable;
 
-/// Files with several names that one copy remembers, at some 300 bytes each. Links of further ones are not kept.
+/// Files with several names that one copy remembers, at some 300 bytes each. Links of further ones are not
+/// kept.
 const FILES_MAX: usize = 1 << 20;
 
 /// Device and inode number of a local file, or version and identity of one in the cluster.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub(crate) struct FileId(u64, u64);
 
-/// A file with several names that is copied. During a copy a local file may be rewritten, or leave its number to another one.
+/// A file with several names that is copied. During a copy a local file may be rewritten, or leave its number
+/// to another one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct LinkedFile {
     file: FileId,
@@ -103,7 +105,8 @@ type First = tokio::sync::Mutex<Option<(CopyName, FileId)>>;
 pub(crate) struct HardLinks {
     /// By the original.
     firsts: Mutex<HashMap<LinkedFile, Arc<First>>>,
-    /// Files with several names that the destination had already, and the original of which each stays the copy.
+    /// Files with several names that the destination had already, and the original of which each stays the
+    /// copy.
     claims: Mutex<HashMap<FileId, FileId>>,
     /// The local disk has no hard links.
     are_unsupported: AtomicBool,
@@ -126,7 +129,8 @@ impl HardLinks {
         match (first, to) {
             (CopyName::Cluster(from, name), CopyName::Cluster(to, new_name)) => {
                 let version = InodeId(file.0);
-                // A file that replaces the copy continues its identity, so that counts only where the version cannot be linked itself.
+                // A file that replaces the copy continues its identity, so that counts only where the version
+                // cannot be linked itself.
                 let identity = if version.shard() == from.inode().shard() { 0 } else { file.1 };
                 from.link_to((name, Some((version, identity))), to, new_name, replace).await.is_ok()
             }
@@ -150,7 +154,8 @@ impl HardLinks {
 }
 
 impl Transfer {
-    /// Runs `copy`, which makes a file of `size` bytes at `to`, unless another name of the same `original` was copied before.
+    /// Runs `copy`, which makes a file of `size` bytes at `to`, unless another name of the same `original`
+    /// was copied before.
     pub(crate) async fn copy_or_link(
         &self,
         (original, size): (Option<LinkedFile>, u64),
@@ -179,18 +184,21 @@ impl Transfer {
     pub(crate) fn has_met(&self, original: LinkedFile) -> bool {
         let firsts = self.hard_links.firsts.lock();
         let Some(first) = firsts.get(&original) else { return false };
-        // An entry that is empty and unlocked has no name yet: a caller that went on would copy the file again.
+        // An entry that is empty and unlocked has no name yet: a caller that went on would copy the file
+        // again.
         first.try_lock().map_or(true, |name| name.is_some())
     }
 
-    /// Whether `existing`, a file with several names, can stay as the copy of `original`. It can for one original only.
+    /// Whether `existing`, a file with several names, can stay as the copy of `original`. It can for one
+    /// original only.
     pub(crate) fn claim(&self, existing: FileId, original: FileId) -> bool {
         let mut claims = self.hard_links.claims.lock();
         let has_room = claims.len() < FILES_MAX || claims.contains_key(&existing);
         !has_room || *claims.entry(existing).or_insert(original) == original
     }
 
-    /// Notes that `to` has the contents of `original` already. Returns whether it must become a link to another copy all the same.
+    /// Notes that `to` has the contents of `original` already. Returns whether it must become a link to
+    /// another copy all the same.
     pub(crate) async fn lacks_link(&self, original: LinkedFile, to: CopyName) -> bool {
         let Some(first) = self.hard_links.first(original, &to) else {
             self.summary().not_kept.hard_links += 1;

@@ -31,8 +31,8 @@ impl Carried {
     }
 }
 
-/// The attributes of the copy of a local entry, for a user with the uid and gid `owner`. A program that runs as its owner must not run as
-/// another user.
+/// The attributes of the copy of a local entry, for a user with the uid and gid `owner`. A program that runs
+/// as its owner must not run as another user.
 pub(crate) fn owned_by(owner: Option<(u32, u32)>, local: NewAttributes, is_directory: bool) -> NewAttributes {
     let Some((uid, gid)) = owner else { return local };
     let mut mode = local.mode;
@@ -45,7 +45,8 @@ pub(crate) fn owned_by(owner: Option<(u32, u32)>, local: NewAttributes, is_direc
     NewAttributes { mode, uid, gid, ..local }
 }
 
-/// The permissions of the directories that a copy has found empty and is filling. Their entries need no look-up.
+/// The permissions of the directories that a copy has found empty and is filling. Their entries need no
+/// look-up.
 #[derive(Default)]
 pub(crate) struct Filling(Mutex<BTreeMap<InodeId, Permissions>>);
 

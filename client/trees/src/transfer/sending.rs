@@ -1,7 +1,9 @@
-//! Copies into the cluster, of files of this host or of the cluster. Large ones continue where an interrupted run stopped.
+//! Copies into the cluster, of files of this host or of the cluster. Large ones continue where an interrupted
+//! run stopped.
 //!
-//! The cluster keeps an unfinished file for an hour after its writer was last seen. A note ([`crate::local::notes`]) holds the file's id and
-//! cookie, and the identity of its source. If the source has changed, the copy starts over.
+//! The cluster keeps an unfinished file for an hour after its writer was last seen. A note
+//! ([`crate::local::notes`]) holds the file's id and cookie, and the identity of its source. If the source
+//! has changed, the copy starts over.
 
 use std::fmt::Display;
 use std::fs::File;
@@ -70,7 +72,8 @@ impl Sending<'_> {
         })
     }
 
-    /// Makes a copy that borrows the bytes of its original. That takes no time, so there is nothing to resume.
+    /// Makes a copy that borrows the bytes of its original. That takes no time, so there is nothing to
+    /// resume.
     pub(crate) fn borrow<'a>(&'a self, original: &'a FileReader) -> BoxFuture<'a, Result> {
         Box::pin(async move {
             let mut count = self.transfer.progress.counter(0, self.share);
@@ -136,7 +139,8 @@ impl Sending<'_> {
         sent.map(Ok)
     }
 
-    /// Sends the file so that its space is given back when this is interrupted. Returns the same as [`Sending::resumable`].
+    /// Sends the file so that its space is given back when this is interrupted. Returns the same as
+    /// [`Sending::resumable`].
     async fn at_once(&self) -> eggs_client::Result<Result> {
         let mut count = self.transfer.progress.counter(0, self.share);
         let mut writer = self.create().await?;
@@ -193,7 +197,8 @@ impl Sending<'_> {
         }
     }
 
-    /// Whether some of the bytes that were taken in are in the cluster. A copy within it takes in a whole span before it sends it.
+    /// Whether some of the bytes that were taken in are in the cluster. A copy within it takes in a whole
+    /// span before it sends it.
     fn has_sent_some(&self, bytes: u64) -> bool {
         match self.source {
             Original::Local(..) => bytes > 0,

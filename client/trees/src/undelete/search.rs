@@ -22,8 +22,8 @@ pub(super) struct Whereabouts {
     entries: usize,
 }
 
-/// Looks for the wanted inodes in a directory and everything below it: dead ones that died since that instant, and
-/// living ones. Reads at most the given number of entries.
+/// Looks for the wanted inodes in a directory and everything below it: dead ones that died since that
+/// instant, and living ones. Reads at most the given number of entries.
 pub(super) async fn search(
     run: &Run,
     (directory, path): (InodeId, &TreePath),

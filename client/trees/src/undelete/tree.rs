@@ -1,7 +1,8 @@
 //! Brings back the contents of a directory.
 //!
-//! Entries that died under the name that they had come back first, from the top down. Others were moved to other names
-//! before. They are searched for afterwards, since they may have died there. Then their contents come back, and so on.
+//! Entries that died under the name that they had come back first, from the top down. Others were moved to
+//! other names before. They are searched for afterwards, since they may have died there. Then their contents
+//! come back, and so on.
 //!
 //! A dry run does the same, but changes nothing.
 
@@ -28,11 +29,11 @@ use crate::{About, ClusterPath, Error, Event, Hint, Removed, Result, TreePath};
 
 /// Names in one request.
 const NAMES_AT_ONCE: usize = 256;
-/// Directories of one directory that come back at the same time. Each takes a transaction of the coordinator, which syncs logs
-/// four times in a row. Those that run together share the syncs.
+/// Directories of one directory that come back at the same time. Each takes a transaction of the coordinator,
+/// which syncs logs four times in a row. Those that run together share the syncs.
 const DIRECTORIES_AT_ONCE: usize = 32;
-/// The search for entries that were moved out of the tree reads at most this many entries of the cluster, which takes
-/// some seconds.
+/// The search for entries that were moved out of the tree reads at most this many entries of the cluster,
+/// which takes some seconds.
 pub(super) const ENTRIES_MAX: usize = 1_000_000;
 
 pub(super) struct UndeleteTree {
@@ -114,7 +115,8 @@ impl UndeleteTree {
                     None => {
                         let lives = here.living.get(&node.inode);
                         let named = self.elsewhere(&node, lives.or(elsewhere.living.get(&node.inode))).await;
-                        // It lives in this tree, so its contents come back at its present place. A copy has them already.
+                        // It lives in this tree, so its contents come back at its present place. A copy has
+                        // them already.
                         let lives = lives.filter(|_| self.copier.is_none());
                         named.map(|()| lives.map(|path| Node { path: path.clone(), ..node }))
                     }
@@ -158,7 +160,8 @@ impl UndeleteTree {
             || self.would_be_twin(death, node).await.about(&node.path)?)
     }
 
-    /// Whether a newer version of the file keeps its name. Both would have one identity, by which mounts know inode numbers and locks.
+    /// Whether a newer version of the file keeps its name. Both would have one identity, by which mounts know
+    /// inode numbers and locks.
     async fn would_be_twin(&self, death: &Death, node: &Node) -> eggs_client::Result<bool> {
         if death.directory == node.directory && death.name == node.name() {
             return Ok(false);
@@ -190,7 +193,8 @@ impl UndeleteTree {
         Ok(copy)
     }
 
-    /// Removes only a directory. A file stays until the copy replaces it, so a copy that fails deletes nothing.
+    /// Removes only a directory. A file stays until the copy replaces it, so a copy that fails deletes
+    /// nothing.
     async fn make_way_for_copy(&self, node: &Node) -> Result {
         let directory = self.run.client().names_in(node.directory, "").about(&node.path)?;
         let there = directory.lookup(node.name()).await.about(&node.path)?;
@@ -321,7 +325,8 @@ impl UndeleteTree {
         Ok(())
     }
 
-    /// Undoes deaths with a request for each, all at the same time. The results are in the order of the deaths.
+    /// Undoes deaths with a request for each, all at the same time. The results are in the order of the
+    /// deaths.
     async fn each(&self, node: &Node, deaths: &[Death]) -> Vec<eggs_client::Result<()>> {
         let undeletes = deaths.iter().cloned().map(|death| async move {
             let place = node.below(&death);
@@ -357,7 +362,8 @@ impl UndeleteTree {
         Ok(())
     }
 
-    /// Refuses a file with hard links that was written since it was `then`. All its names lead to the present version.
+    /// Refuses a file with hard links that was written since it was `then`. All its names lead to the present
+    /// version.
     pub(super) async fn check_unwritten(&self, then: &Metadata, path: &TreePath) -> Result {
         let Some(anchor) = then.anchor() else { return Ok(()) };
         let now = self.run.client().names_in(anchor, "").about(path)?.lookup(ANCHORED).await.about(path)?;
@@ -371,8 +377,8 @@ impl UndeleteTree {
         }
     }
 
-    /// Reports if the past lacks some of the names that should come back: those that the directory had at the instant, or that the
-    /// removal took. What is left of them comes back all the same.
+    /// Reports if the past lacks some of the names that should come back: those that the directory had at the
+    /// instant, or that the removal took. What is left of them comes back all the same.
     async fn check_whole(&self, node: &Node, entered: &mut Entered<Node>) -> Result {
         let client = self.run.client();
         let checked = match self.contents {
@@ -404,8 +410,8 @@ impl UndeleteTree {
         self.note(Error::of(&node.path, error).reworded(|reason| format!("{reason}{rest}")))
     }
 
-    /// Continues in the directories that existed then and exist now, or that were brought back. Returns the part of
-    /// `moved` that is left, which has other names now.
+    /// Continues in the directories that existed then and exist now, or that were brought back. Returns the
+    /// part of `moved` that is left, which has other names now.
     async fn living(
         &self,
         node: &Node,
@@ -445,7 +451,8 @@ impl UndeleteTree {
 impl Visitor for UndeleteTree {
     type Node = Node;
 
-    /// Brings back the files and then the directories. Continues in these, and in those that were not deleted.
+    /// Brings back the files and then the directories. Continues in these, and in those that were not
+    /// deleted.
     async fn enter(&self, node: &mut Node, entered: &mut Entered<Node>) -> Result {
         let mut moved = BTreeMap::new();
         let since = self.contents.since();

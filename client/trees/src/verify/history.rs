@@ -1,4 +1,5 @@
-//! Finds the files that only history has: deleted ones and earlier versions, also in deleted directories and in anchors.
+//! Finds the files that only history has: deleted ones and earlier versions, also in deleted directories and
+//! in anchors.
 
 use std::sync::Arc;
 
@@ -31,7 +32,8 @@ impl VerifyTree {
         walk::visit(self.clone(), roots, &self.run).await
     }
 
-    /// Verifies the files that have had the name of `path`, and returns the directories and anchors that it has led to.
+    /// Verifies the files that have had the name of `path`, and returns the directories and anchors that it
+    /// has led to.
     async fn roots(&self, path: &ClusterPath) -> Result<Vec<Node>> {
         let view = self.run.client().at(Time::ZERO);
         let mut roots = Entered::new();
@@ -73,7 +75,8 @@ impl VerifyTree {
         Ok(has_versions)
     }
 
-    /// The directory or anchor that holds more history of `found`. An anchor is returned only for the first of its names.
+    /// The directory or anchor that holds more history of `found`. An anchor is returned only for the first
+    /// of its names.
     fn node(&self, found: &Metadata, path: TreePath) -> Option<Node> {
         if found.is_directory() {
             return Some(Node { inode: found.inode, path, lives: true });
@@ -82,7 +85,8 @@ impl VerifyTree {
         self.anchors.lock().insert(inode).then_some(Node { inode, path, lives: false })
     }
 
-    /// Verifies the files among dead entries, and notes their directories and anchors. An entry that owns nothing was moved elsewhere.
+    /// Verifies the files among dead entries, and notes their directories and anchors. An entry that owns
+    /// nothing was moved elsewhere.
     async fn deaths(&self, mut deaths: Vec<(TreePath, Death)>, entered: &mut Entered<Node>) -> Result {
         deaths.retain(|(_, death)| death.owned);
         for (path, death) in deaths.extract_if(.., |(_, death)| death.target.is_directory()) {

@@ -1,6 +1,7 @@
 //! The file in which a watch keeps its cursor (docs/internals/formats.md).
 //!
-//! It is replaced as a whole, and is locked with flock(2) while a watch uses it. A new file is locked before it gets the name.
+//! It is replaced as a whole, and is locked with flock(2) while a watch uses it. A new file is locked before
+//! it gets the name.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Read as _, Write as _};

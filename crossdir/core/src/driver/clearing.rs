@@ -1,4 +1,5 @@
-//! Moves of directories, from the moment they have read their ancestors until the log lets them continue (XD-8).
+//! Moves of directories, from the moment they have read their ancestors until the log lets them continue
+//! (XD-8).
 
 use eggs_proto::{Time, TransactionId, pb};
 
@@ -6,8 +7,8 @@ use super::{Driver, Output, Phase, RECORD_TIMEOUT, Running, Timer, propose};
 use crate::moves::{Claim, Leave};
 
 impl Driver {
-    /// Handles a move that has read its ancestors. If it has a `reply`, it read only as far as was needed to find that
-    /// the move is not possible.
+    /// Handles a move that has read its ancestors. If it has a `reply`, it read only as far as was needed to
+    /// find that the move is not possible.
     pub(super) fn clear(
         &mut self,
         transaction: TransactionId,
@@ -26,8 +27,8 @@ impl Driver {
                 running.phase = Phase::Clearing { proposed_at: None };
                 self.to_clear.push(transaction);
             }
-            // No shard remembers the reason for this refusal. If the caller were answered or the locks were released
-            // now, the move could end differently after a crash.
+            // No shard remembers the reason for this refusal. If the caller were answered or the locks were
+            // released now, the move could end differently after a crash.
             (Leave::Clear, Some(reply)) => {
                 running.recorded_answer = Some(reply);
                 running.phase = Phase::Over { proposed_at: None };

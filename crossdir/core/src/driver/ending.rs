@@ -1,5 +1,5 @@
-//! How a transaction ends: its end is recorded, the shards forget it, and it is retired. All of this happens in
-//! batches, and no caller waits for it.
+//! How a transaction ends: its end is recorded, the shards forget it, and it is retired. All of this happens
+//! in batches, and no caller waits for it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -14,12 +14,13 @@ use crate::transaction::Outcome;
 
 /// Most transactions in one `ForgetTransactions`.
 pub const FORGET_BATCH: usize = 256;
-/// How long the first transaction that a shard should forget waits for others. It can be long, because no caller waits
-/// for it; and with many shards, only time fills a batch.
+/// How long the first transaction that a shard should forget waits for others. It can be long, because no
+/// caller waits for it; and with many shards, only time fills a batch.
 pub const FORGET_DELAY: Duration = Duration::from_millis(1000);
-/// The longest that a message can be delayed. After this time a finished transaction may be forgotten although an older
-/// one is stuck (XD-10). The deadlines of the shell's requests are far below it. Only transactions newer than a stuck
-/// one depend on this assumption: a shard refuses every step below the floor, however late.
+/// The longest that a message can be delayed. After this time a finished transaction may be forgotten
+/// although an older one is stuck (XD-10). The deadlines of the shell's requests are far below it. Only
+/// transactions newer than a stuck one depend on this assumption: a shard refuses every step below the floor,
+/// however late.
 pub const LATE_MAX: Duration = Duration::from_secs(60);
 
 /// A finished transaction.
@@ -41,8 +42,8 @@ pub(super) struct Forgetting {
     shards: BTreeMap<ShardId, Batches>,
     /// Transactions that no shard may be told to forget yet.
     held: BTreeSet<TransactionId>,
-    /// When each transaction in `held` was added, oldest first. It may contain transactions that have left `held`
-    /// since.
+    /// When each transaction in `held` was added, oldest first. It may contain transactions that have left
+    /// `held` since.
     held_since: VecDeque<(Time, TransactionId)>,
     timer: Option<Time>,
 }
@@ -190,8 +191,8 @@ impl Driver {
         }
     }
 
-    /// Queues the transactions that the shards may forget: those of which no late step can arrive any more, or none
-    /// that a shard would run (XD-10).
+    /// Queues the transactions that the shards may forget: those of which no late step can arrive any more,
+    /// or none that a shard would run (XD-10).
     pub(super) fn forget_what_is_safe(&mut self, now: Time, out: &mut Vec<Output>) {
         let above = self.forgetting.held.split_off(&self.floor());
         let mut safe = std::mem::replace(&mut self.forgetting.held, above);
@@ -247,8 +248,8 @@ impl Driver {
         self.timers.insert((at, Timer::Forget(shard)));
     }
 
-    /// Sends the next batch, or the last one again. The timer runs for the delay of a batch, for the pause before a
-    /// repetition, and for the timeout of a request.
+    /// Sends the next batch, or the last one again. The timer runs for the delay of a batch, for the pause
+    /// before a repetition, and for the timeout of a request.
     pub(super) fn forget_timer(&mut self, shard: ShardId, now: Time, out: &mut Vec<Output>) {
         if let Some(batches) = self.forgetting.shards.get_mut(&shard) {
             batches.timer = None;
@@ -290,7 +291,8 @@ impl Driver {
         self.set_forget_timer(shard, now.saturating_add(STEP_TIMEOUT));
     }
 
-    /// Handles a shard's answer. A request that was refused is sent again: only an acknowledgement counts (XD-4).
+    /// Handles a shard's answer. A request that was refused is sent again: only an acknowledgement counts
+    /// (XD-4).
     pub(super) fn on_forgotten(
         &mut self,
         shard: ShardId,

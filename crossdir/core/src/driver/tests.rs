@@ -278,8 +278,8 @@ fn a_refused_move_unlocks_the_old_name_before_it_is_answered() {
     assert_eq!(error_of(&out), Some(CrossdirError::NotFound));
 }
 
-/// Answers the reads of a move to `directory(2, 1)`, whose ancestors are `ancestors` and then the root. Returns the
-/// outputs of the last answer.
+/// Answers the reads of a move to `directory(2, 1)`, whose ancestors are `ancestors` and then the root.
+/// Returns the outputs of the last answer.
 fn read(rig: &mut Rig, out: Vec<Output>, ancestors: &[InodeId]) -> Vec<Output> {
     let mut out = out;
     let mut above = ancestors[1..].iter().copied().chain([PARENT]);

@@ -12,13 +12,13 @@
 //!
 //! Locks: both edges exclusive, both parents and the exchanged directories shared.
 //!
-//! The exchange happens at the time of step 3. Step 5 records that time for the locked name too, and a reader that
-//! finds the name locked before that asks the coordinator. So at any time each inode has one name, and each name leads
-//! to one inode. An exchange is answered before step 5, like a move ([`super::move_inode`]); a refused one after the
-//! name is unlocked.
+//! The exchange happens at the time of step 3. Step 5 records that time for the locked name too, and a reader
+//! that finds the name locked before that asks the coordinator. So at any time each inode has one name, and
+//! each name leads to one inode. An exchange is answered before step 5, like a move ([`super::move_inode`]);
+//! a refused one after the name is unlocked.
 //!
-//! An exchange of directories is cleared between steps 1 and 2, like a move of a directory ([`super::move_inode`]):
-//! it is two such moves at once ([`crate::moves`]).
+//! An exchange of directories is cleared between steps 1 and 2, like a move of a directory
+//! ([`super::move_inode`]): it is two such moves at once ([`crate::moves`]).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -94,7 +94,8 @@ impl Exchange {
         Claim { targets: self.owned(), ancestors }
     }
 
-    /// Continues with the owner of the directory just read, then with the other new parent, and then ends the check.
+    /// Continues with the owner of the directory just read, then with the other new parent, and then ends the
+    /// check.
     fn climb(&mut self, mut check: Check, owner: Option<InodeId>) -> Next {
         let at = check.at;
         let root = InodeId::ROOT;
@@ -157,7 +158,8 @@ impl Exchange {
         Request::Write(self.other_directory().shard(), Op::ExchangeEdge(step))
     }
 
-    /// One request for each shard, as a shard takes a second step of the same kind for a repetition of the first.
+    /// One request for each shard, as a shard takes a second step of the same kind for a repetition of the
+    /// first.
     fn set_owners(&self) -> VecDeque<Request> {
         let mut shards: BTreeMap<ShardId, Vec<pb::DirectoryOwner>> = BTreeMap::new();
         for (directory, owner) in self.moved_directories() {

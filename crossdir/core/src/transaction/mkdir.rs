@@ -6,12 +6,13 @@
 //! | 2. LinkEdge parent/name → directory; this decides | parent's | |
 //! | 3. only if 2 was refused: DiscardDirectory | chosen | |
 //!
-//! Locks: the edge exclusive, the parent shared. If step 2 is refused, the caller is answered before step 3: the
-//! left-over directory has no name, and no client knows its id.
+//! Locks: the edge exclusive, the parent shared. If step 2 is refused, the caller is answered before step 3:
+//! the left-over directory has no name, and no client knows its id.
 //!
 //! Several directories, each in the one before (`mkdir -p`), take the same steps with CreateDirectories and
-//! DiscardDirectories. Step 2 links the first, so they all become visible at once, at the cost of one mkdir. They share a
-//! shard, so that one host can walk the whole path. Directories made in them later are spread over the shards as usual.
+//! DiscardDirectories. Step 2 links the first, so they all become visible at once, at the cost of one mkdir.
+//! They share a shard, so that one host can walk the whole path. Directories made in them later are spread
+//! over the shards as usual.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -172,7 +173,8 @@ impl Steps for Mkdir {
     }
 }
 
-/// The answer if the parent of a new directory is one that the first step has made: it was not there when it was asked for.
+/// The answer if the parent of a new directory is one that the first step has made: it was not there when it
+/// was asked for.
 fn no_parent(parent: InodeId) -> pb::CrossdirReply {
     refused(ShardError::NotFound, format!("directory {parent}"))
 }

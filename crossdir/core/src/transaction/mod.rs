@@ -1,8 +1,9 @@
 //! What all transactions share: the requests and outcomes of steps, and what can come next.
 //!
-//! Each kind of transaction has its own file, with its steps and their undo at the top. Each is a small state machine
-//! that makes no decision of its own: its result depends only on the shards' answers, and a shard answers a repeated
-//! step as it did the first time (XD-1). The driver repeats steps; a transaction sees only their outcomes.
+//! Each kind of transaction has its own file, with its steps and their undo at the top. Each is a small state
+//! machine that makes no decision of its own: its result depends only on the shards' answers, and a shard
+//! answers a repeated step as it did the first time (XD-1). The driver repeats steps; a transaction sees only
+//! their outcomes.
 
 mod exchange;
 mod mkdir;
@@ -72,8 +73,8 @@ pub(crate) enum Next {
     /// Answer the caller, then run a step that cleans up. The caller cannot see what that step changes.
     AnswerThen(pb::CrossdirReply, Request),
     Finish(pb::CrossdirReply),
-    /// A move of a directory has read the ancestors of its new parent (XD-8). It asks whether it may continue, or, with
-    /// a reply, whether it may end with that reply.
+    /// A move of a directory has read the ancestors of its new parent (XD-8). It asks whether it may
+    /// continue, or, with a reply, whether it may end with that reply.
     Clear(Claim, Option<pb::CrossdirReply>),
 }
 
@@ -98,8 +99,8 @@ pub(crate) trait Steps: Debug {
     fn locks(&self) -> LockSet;
     /// Every shard that could have to remember the transaction.
     fn shards(&self) -> BTreeSet<ShardId>;
-    /// The first request, once the transaction has its locks. Also used to begin again, if what it has read may have
-    /// changed.
+    /// The first request, once the transaction has its locks. Also used to begin again, if what it has read
+    /// may have changed.
     fn first(&mut self) -> Request;
     /// The first request of a move of a directory after it is cleared. `None` for all other transactions.
     fn clear(&mut self) -> Option<Request> {
@@ -192,8 +193,8 @@ fn refusal(error: CrossdirError, what: impl std::fmt::Display) -> pb::CrossdirRe
     reply(pb::crossdir_reply::Result::Error(error.with(what)))
 }
 
-/// The answer if a step was refused that cannot be refused. This is a bug or a damaged shard, so it is reported, never
-/// ignored.
+/// The answer if a step was refused that cannot be refused. This is a bug or a damaged shard, so it is
+/// reported, never ignored.
 fn impossible(transaction: TransactionId, step: &str, outcome: &Outcome) -> pb::CrossdirReply {
     let what = match outcome {
         Outcome::Refused(_, message) => message.as_str(),
@@ -219,7 +220,8 @@ fn crossdir_error(error: ShardError) -> CrossdirError {
         ShardError::NoSpace => CrossdirError::NoSpace,
         ShardError::NotOwned => CrossdirError::NotOwned,
         ShardError::OtherArea => CrossdirError::OtherArea,
-        // The lock belongs to a transaction that this coordinator does not know. A later call may find it gone.
+        // The lock belongs to a transaction that this coordinator does not know. A later call may find it
+        // gone.
         ShardError::Locked => CrossdirError::Busy,
         // These are retried, so they are never an outcome (see `waits`).
         ShardError::NotLeader
@@ -246,14 +248,14 @@ fn crossdir_error(error: ShardError) -> CrossdirError {
     }
 }
 
-/// Whether the refusal only means that the step did not run *now*. The driver then repeats the step until it has an
-/// outcome.
+/// Whether the refusal only means that the step did not run *now*. The driver then repeats the step until it
+/// has an outcome.
 ///
-/// Some errors are repeated although the protocol does not call them retryable: a clock too far ahead, another version,
-/// a wrong secret. They concern the sender, not the step. StaleSession is the answer to a driver that was replaced
-/// without knowing it, and whose transactions are finished and forgotten. It must not draw any conclusion from that.
-/// Locked, on the other hand, is an outcome: the shard remembers it like any other refusal (XD-1), so every repetition
-/// would get it again.
+/// Some errors are repeated although the protocol does not call them retryable: a clock too far ahead,
+/// another version, a wrong secret. They concern the sender, not the step. StaleSession is the answer to a
+/// driver that was replaced without knowing it, and whose transactions are finished and forgotten. It must
+/// not draw any conclusion from that. Locked, on the other hand, is an outcome: the shard remembers it like
+/// any other refusal (XD-1), so every repetition would get it again.
 pub(crate) fn waits(error: ShardError) -> bool {
     error != ShardError::Locked && error.retry() != eggs_proto::Retry::Never
         || matches!(

@@ -11,10 +11,10 @@
 //!
 //! Locks: both edges exclusive, both directories shared.
 //!
-//! The move happens at the time of step 2. Step 3 records that time as the death of the old name, and a reader that
-//! finds the old name locked before that asks the coordinator. So no reader ever sees the file twice, or nowhere. That
-//! is why a successful move is answered before step 3. A refused one is answered after it, so that the caller finds the
-//! old name unlocked.
+//! The move happens at the time of step 2. Step 3 records that time as the death of the old name, and a
+//! reader that finds the old name locked before that asks the coordinator. So no reader ever sees the file
+//! twice, or nowhere. That is why a successful move is answered before step 3. A refused one is answered
+//! after it, so that the caller finds the old name unlocked.
 //!
 //! # A directory
 //!
@@ -28,20 +28,20 @@
 //! | 4. else: SetOwner target → new parent | target's | |
 //! | 5. UnlinkEdge old/name (not owned) | old parent's | |
 //!
-//! Locks: both edges exclusive, both parents and the moved directory shared. A shard may remove any of them all the
-//! same, but none comes back before the move is over (XD-13).
+//! Locks: both edges exclusive, both parents and the moved directory shared. A shard may remove any of them
+//! all the same, but none comes back before the move is over (XD-13).
 //!
-//! Between steps 1 and 2 the move is cleared ([`crate::moves`], XD-8), so that it makes no loop together with other
-//! moves. Only moves need this. A directory gets another owner by SetOwner, which only moves and exchanges use, by its
-//! removal, or by its undeletion. If step 3 finds the new parent, it was there all the time, and so were its ancestors,
-//! as each contains a directory.
+//! Between steps 1 and 2 the move is cleared ([`crate::moves`], XD-8), so that it makes no loop together with
+//! other moves. Only moves need this. A directory gets another owner by SetOwner, which only moves and
+//! exchanges use, by its removal, or by its undeletion. If step 3 finds the new parent, it was there all the
+//! time, and so were its ancestors, as each contains a directory.
 //!
-//! If it is not there, one of these may have been removed too, and have come back below the moved directory while the
-//! ancestors were read. Therefore the second look in step 1.
+//! If it is not there, one of these may have been removed too, and have come back below the moved directory
+//! while the ancestors were read. Therefore the second look in step 1.
 //!
-//! Step 1 is the only step that no shard remembers. So the clearance is recorded before step 2: after a crash the move
-//! does not read the ancestors again, but continues with what it found. If step 1 refuses the move, the caller is
-//! answered after that is recorded.
+//! Step 1 is the only step that no shard remembers. So the clearance is recorded before step 2: after a crash
+//! the move does not read the ancestors again, but continues with what it found. If step 1 refuses the move,
+//! the caller is answered after that is recorded.
 //!
 //! The move happens at the time of step 3, and is answered before step 5, like that of a file.
 //!
@@ -54,8 +54,8 @@
 //! | before 3: LockDirectory (it is empty, and stays so); if refused, 4. | replaced one's | UnlockDirectory, before 4. |
 //! | after 5: RemoveDirectory | replaced one's | |
 //!
-//! Both names may be in one directory. Then SetOwner is left out: the owner is right from step 3 on, so a shard may
-//! have removed the moved directory already.
+//! Both names may be in one directory. Then SetOwner is left out: the owner is right from step 3 on, so a
+//! shard may have removed the moved directory already.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
-//! Purges a dead edge together with what it owns: a file or symlink of another shard, or a removed directory that has
-//! no entries any more, living or dead.
+//! Purges a dead edge together with what it owns: a file or symlink of another shard, or a removed directory
+//! that has no entries any more, living or dead.
 //!
 //! # A file or symlink
 //!
@@ -10,8 +10,8 @@
 //!
 //! Locks: the edge exclusive, the directory shared.
 //!
-//! After step 1 the file cannot be found any more, living or dead, nor undeleted. That step 2 must follow is recorded.
-//! If directory and file are on one shard, that shard purges them alone.
+//! After step 1 the file cannot be found any more, living or dead, nor undeleted. That step 2 must follow is
+//! recorded. If directory and file are on one shard, that shard purges them alone.
 //!
 //! # A directory
 //!
@@ -24,8 +24,8 @@
 //!
 //! Locks: the edge exclusive, the parent shared, the target exclusive.
 //!
-//! The steps are like those of rmdir ([`super::rmdir`]), which removed the directory before. The caller is answered
-//! after step 3, when nothing of the directory is left.
+//! The steps are like those of rmdir ([`super::rmdir`]), which removed the directory before. The caller is
+//! answered after step 3, when nothing of the directory is left.
 
 use std::collections::BTreeSet;
 

@@ -9,10 +9,10 @@
 //!
 //! Locks: the edge exclusive, the parent shared, the target exclusive.
 //!
-//! The directory exists, and is empty, until the time of step 2. After that no path leads to it, so the caller is
-//! answered before step 3. A client that found the directory earlier and wants to put something into it is told that it
-//! is locked. It tries again, and by then the directory is either removed or unlocked. A refusal is answered after step
-//! 3, so that the caller can use the directory at once.
+//! The directory exists, and is empty, until the time of step 2. After that no path leads to it, so the
+//! caller is answered before step 3. A client that found the directory earlier and wants to put something
+//! into it is told that it is locked. It tries again, and by then the directory is either removed or
+//! unlocked. A refusal is answered after step 3, so that the caller can use the directory at once.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
-//! Undeletes a file or symlink under another directory than the one where it died, or a removed directory, which
-//! comes back empty, with its dead entries.
+//! Undeletes a file or symlink under another directory than the one where it died, or a removed directory,
+//! which comes back empty, with its dead entries.
 //!
 //! # A file or symlink
 //!
@@ -12,8 +12,8 @@
 //! Locks: both edges exclusive, both directories shared.
 //!
 //! From the time of step 2 the file exists again, and the past does not change, so no reader has to ask the
-//! coordinator. The caller is answered after step 3, so that it finds the dead edge changed too. Within one directory
-//! the shard undeletes alone.
+//! coordinator. The caller is answered after step 3, so that it finds the dead edge changed too. Within one
+//! directory the shard undeletes alone.
 //!
 //! # A directory
 //!
@@ -28,9 +28,10 @@
 //!
 //! Locks: both edges exclusive, both parents shared, the target exclusive.
 //!
-//! The directory is invisible until its one edge exists, and complete from then on. A client that puts something into
-//! it before step 4 waits. The caller is answered after step 4, when the directory is unlocked, or removed as it was
-//! before. An undelete makes no loop: a removed directory contains nothing living, so the new parent is not below it.
+//! The directory is invisible until its one edge exists, and complete from then on. A client that puts
+//! something into it before step 4 waits. The caller is answered after step 4, when the directory is
+//! unlocked, or removed as it was before. An undelete makes no loop: a removed directory contains nothing
+//! living, so the new parent is not below it.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,6 @@
-//! Two trees are marked as areas while names are moved, exchanged, deleted and undeleted everywhere, on a bad network and with a driver that
-//! is killed. No inode may ever list an area that it is not in (AR-1), and when all is quiet, marking finds every inode that is.
+//! Two trees are marked as areas while names are moved, exchanged, deleted and undeleted everywhere, on a bad
+//! network and with a driver that is killed. No inode may ever list an area that it is not in (AR-1), and
+//! when all is quiet, marking finds every inode that is.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,6 @@
-//! Runs one transaction at a time on real shards, and kills the driver before each of its outputs. The transaction must
-//! end as it does undisturbed, give the same answer, and leave nothing behind (XD-1 to XD-5, XD-11).
+//! Runs one transaction at a time on real shards, and kills the driver before each of its outputs. The
+//! transaction must end as it does undisturbed, give the same answer, and leave nothing behind (XD-1 to XD-5,
+//! XD-11).
 
 use crate::world::{
     Weather, World, code, exchange, mkdir, mkdir_path, purge, put_small, rename, rmdir, tables, undelete,
@@ -9,15 +10,16 @@ use eggs_proto::{CrossdirError, InodeId, ServiceError, pb};
 
 const ROOT: u64 = InodeId::ROOT.0;
 
-/// The directories `/a`, `/b` and `/a/d` and the files `/a/f` and `/b/g`: inode ids, with fields named after them.
+/// The directories `/a`, `/b` and `/a/d` and the files `/a/f` and `/b/g`: inode ids, with fields named after
+/// them.
 struct Tree {
     a: u64,
     b: u64,
     d: u64,
     f: u64,
     g: u64,
-    /// `/b/x` is a removed directory. `/b/y` is a removed directory in which a file died. `/b/k` is a dead file of
-    /// another shard.
+    /// `/b/x` is a removed directory. `/b/y` is a removed directory in which a file died. `/b/k` is a dead
+    /// file of another shard.
     x: (u64, u64),
     y: (u64, u64),
     k: (u64, u64),
@@ -187,7 +189,8 @@ fn scenarios() -> Vec<Scenario> {
     ]
 }
 
-/// The namespace without times, and the answer, after one scenario whose driver was killed before output `kill_at`.
+/// The namespace without times, and the answer, after one scenario whose driver was killed before output
+/// `kill_at`.
 fn run(scenario: &Scenario, kill_at: Option<u64>, seed: u64, weather: Weather) -> (Vec<String>, u64, u64) {
     let mut world = World::new(7, Weather::default());
     let tree = plant(&mut world);
@@ -313,9 +316,9 @@ fn a_stuck_transaction_holds_up_only_those_that_conflict_with_it() {
     world.check();
 }
 
-/// XD-8: from the moment a move has linked the new name, the name is free, and its shard may rename it alone. A second
-/// move of the directory, under that name, must wait until the first has set the owner. Otherwise a repetition of the
-/// first could come last.
+/// XD-8: from the moment a move has linked the new name, the name is free, and its shard may rename it alone.
+/// A second move of the directory, under that name, must wait until the first has set the owner. Otherwise a
+/// repetition of the first could come last.
 #[test]
 fn a_directory_that_is_moved_on_has_its_last_owner() {
     for wait in 1..20 {
@@ -354,8 +357,8 @@ fn a_directory_that_is_moved_on_has_its_last_owner() {
     }
 }
 
-/// XD-8: a move of a directory that was answered, but whose end is not recorded, is run again after a crash. It must
-/// not read the tree as later moves have left it.
+/// XD-8: a move of a directory that was answered, but whose end is not recorded, is run again after a crash.
+/// It must not read the tree as later moves have left it.
 #[test]
 fn a_move_run_again_finds_the_tree_as_it_was() {
     let mut world = World::new(1, Weather::default());

@@ -1,14 +1,14 @@
-//! Explores everything that can happen to a few transactions on the real cores: every order of all messages, with a
-//! driver that can die at any moment.
+//! Explores everything that can happen to a few transactions on the real cores: every order of all messages,
+//! with a driver that can die at any moment.
 //!
-//! Each pair of operations on one small tree ([`scenario`]) is run in every possible way ([`state`]), from each state
-//! only once ([`canon`], [`search`]). [`judge`] checks that
+//! Each pair of operations on one small tree ([`scenario`]) is run in every possible way ([`state`]), from
+//! each state only once ([`canon`], [`search`]). [`judge`] checks that
 //! - at every moment a reader finds one name for a moved inode (XD-12),
 //! - an answer is true when it is given (XD-9) and does not change (XD-2),
 //! - at the end the namespace is whole (XD-11), and everything is forgotten and retired (XD-4),
 //! - messages that come after that change nothing (XD-10),
-//! - answers and tree are those of running the calls in some order, in which a call that was answered before another
-//!   began comes first.
+//! - answers and tree are those of running the calls in some order, in which a call that was answered before
+//!   another began comes first.
 //!
 //! In each state one of these can happen next:
 //! - a call begins,
@@ -16,41 +16,42 @@
 //! - an answer reaches the driver,
 //! - a proposal is applied,
 //! - the driver's next timer runs out, if it is a short one or no message is on its way,
-//! - the driver dies and another takes over. The answers on their way are lost. The requests come late or never, and
-//!   all come once more at the end. The proposals are applied before the new driver takes over, or are ignored after
-//!   it.
+//! - the driver dies and another takes over. The answers on their way are lost. The requests come late or
+//!   never, and all come once more at the end. The proposals are applied before the new driver takes over, or
+//!   are ignored after it.
 //!
-//! Messages are lost in no other case, unless [`Bounds::losses`] says so, and are doubled only by repetition. With
-//! [`Bounds::lives_on`] the driver does not die: it continues with what the shards answer, but learns nothing from the
-//! log.
+//! Messages are lost in no other case, unless [`Bounds::losses`] says so, and are doubled only by repetition.
+//! With [`Bounds::lives_on`] the driver does not die: it continues with what the shards answer, but learns
+//! nothing from the log.
 //!
-//! An operation of a single shard, such as a rename within a directory, is one step. It can come at any moment at which
-//! it meets no lock ([`local`]). On a tree that is on one shard ([`together`]), most operations are run both ways: by the
-//! coordinator, and by the shard beside it.
+//! An operation of a single shard, such as a rename within a directory, is one step. It can come at any
+//! moment at which it meets no lock ([`local`]). On a tree that is on one shard ([`together`]), most
+//! operations are run both ways: by the coordinator, and by the shard beside it.
 //!
-//! By default this covers, within seconds, all pairs, an eighth of those that conflict with one crash, and a part of
-//! everything else. `EGGS_EXPLORE=crashes` adds a crash to every pair that conflicts.
-//! `EGGS_EXPLORE=full cargo xtask test explore::` covers all pairs without the reductions
-//! of [`Bounds::brief`], triples with a crash, and pairs with two crashes, with a lost message, or with two drivers. It
-//! takes many minutes.
+//! By default this covers, within seconds, all pairs, an eighth of those that conflict with one crash, and a
+//! part of everything else. `EGGS_EXPLORE=crashes` adds a crash to every pair that conflicts.
+//! `EGGS_EXPLORE=full cargo xtask test explore::` covers all pairs without the reductions of
+//! [`Bounds::brief`], triples with a crash, and pairs with two crashes, with a lost message, or with two
+//! drivers. It takes many minutes.
 //!
 //! # Bugs that it found
 //! To test the explorer, these bugs were put into the cores by hand. It found each of them.
-//! - Moves of directories: a move that does not wait for clear ones, or does not read again; clear moves that the next
-//!   driver does not continue, or that are not recorded; a loop that is answered, or whose locks are released, before
-//!   it is recorded; clearances or ends of a replaced driver that count.
-//! - Exchanges: one that claims only one of its two targets, reads only one of its two new parents, or does not lock
-//!   what it moves; a locked name that is reported as gone, or as unchanged, while the exchange is being decided; a
-//!   name that changes at a time of its own.
-//! - Before moves were cleared: no check for loops; a file move answered before its link; a refused move not unlocked;
-//!   an old name that dies at a time of its own; a recovered driver that says "not made"; no locks for mkdir or for
-//!   moves; the target of rmdir locked shared; rmdir not undone; no exclusive lock on a directory that is undeleted or
-//!   purged; a file undeleted into another directory and answered before its dead edge is freed; the newest transaction
-//!   continued first; the floor not raised; transactions above the floor forgotten at once.
+//! - Moves of directories: a move that does not wait for clear ones, or does not read again; clear moves that
+//!   the next driver does not continue, or that are not recorded; a loop that is answered, or whose locks are
+//!   released, before it is recorded; clearances or ends of a replaced driver that count.
+//! - Exchanges: one that claims only one of its two targets, reads only one of its two new parents, or does
+//!   not lock what it moves; a locked name that is reported as gone, or as unchanged, while the exchange is
+//!   being decided; a name that changes at a time of its own.
+//! - Before moves were cleared: no check for loops; a file move answered before its link; a refused move not
+//!   unlocked; an old name that dies at a time of its own; a recovered driver that says "not made"; no locks
+//!   for mkdir or for moves; the target of rmdir locked shared; rmdir not undone; no exclusive lock on a
+//!   directory that is undeleted or purged; a file undeleted into another directory and answered before its
+//!   dead edge is freed; the newest transaction continued first; the floor not raised; transactions above the
+//!   floor forgotten at once.
 //!
-//! It did not find these two, because no driver can cause harm with them: an UnlockEdge that does not forbid a later
-//! LockEdge, and cleared moves continued in the order they began (an older move that is not clear shares no lock with
-//! them).
+//! It did not find these two, because no driver can cause harm with them: an UnlockEdge that does not forbid
+//! a later LockEdge, and cleared moves continued in the order they began (an older move that is not clear
+//! shares no lock with them).
 
 mod canon;
 mod judge;
@@ -191,8 +192,8 @@ fn a_replaced_directory_beside_other_transactions() {
     }
 }
 
-/// XD-8: if the first move were decided again after the others, it would find a loop, or no loop any more but a half
-/// removed directory.
+/// XD-8: if the first move were decided again after the others, it would find a loop, or no loop any more but
+/// a half removed directory.
 #[test]
 #[ignore = "in the full suite"]
 fn a_move_and_those_that_turn_the_tree_round() {
@@ -239,7 +240,8 @@ fn a_replaced_driver_lives_on() {
     assert!(explored.states > 35_000, "{explored:?}");
 }
 
-/// XD-10: the shards forget a transaction while an older one still runs, and no late step of it runs after that.
+/// XD-10: the shards forget a transaction while an older one still runs, and no late step of it runs after
+/// that.
 #[test]
 #[ignore = "in the full suite"]
 fn forgetting_beside_an_older_one() {

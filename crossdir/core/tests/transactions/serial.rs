@@ -1,6 +1,6 @@
-//! Runs many transactions at once, with a bad network and drivers killed at random. The outcome must be that of running
-//! them one after the other, in an order where a call that was answered before another began comes first (XD-1, XD-5 to
-//! XD-8, XD-11).
+//! Runs many transactions at once, with a bad network and drivers killed at random. The outcome must be that
+//! of running them one after the other, in an order where a call that was answered before another began comes
+//! first (XD-1, XD-5 to XD-8, XD-11).
 //!
 //! `EGGS_SEEDS=100..200 cargo xtask test serial::` runs other seeds.
 
@@ -163,8 +163,8 @@ struct Stuck {
     tried: usize,
 }
 
-/// Whether the calls, run in some order, lead from `model` to `end` with these answers. They are given in the order in
-/// which they were answered, which is usually an order that fits.
+/// Whether the calls, run in some order, lead from `model` to `end` with these answers. They are given in the
+/// order in which they were answered, which is usually an order that fits.
 fn fits(model: &Model, calls: &[Call], end: &Model, stuck: &mut Stuck) -> bool {
     if calls.is_empty() {
         return model == end;
@@ -282,8 +282,8 @@ fn alone(rng: &mut Rng, world: &World, directory: u64) -> pb::WriteOp {
     pb::WriteOp { op: Some(op) }
 }
 
-/// If clients also change the shards directly, there is no order to compare with. But the namespace must still be whole
-/// (XD-11), and each call must have one answer (XD-2; `World` checks it).
+/// If clients also change the shards directly, there is no order to compare with. But the namespace must
+/// still be whole (XD-11), and each call must have one answer (XD-2; `World` checks it).
 #[test]
 #[ignore = "in the full suite"]
 fn the_namespace_is_whole_whatever_clients_do_meanwhile() {

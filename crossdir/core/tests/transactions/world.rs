@@ -1,5 +1,5 @@
-//! A coordinator and its shards in one thread: the real machines, a network that delays, loses and doubles messages,
-//! and a driver that can be killed before any of its outputs is performed.
+//! A coordinator and its shards in one thread: the real machines, a network that delays, loses and doubles
+//! messages, and a driver that can be killed before any of its outputs is performed.
 
 pub mod model;
 pub mod tables;

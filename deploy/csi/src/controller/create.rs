@@ -2,10 +2,12 @@
 //!
 //! 1. Check that the names are free and the source exists, and write the record.
 //! 2. Make the user and the Secret. The login opens nothing yet.
-//! 3. Make the directory and copy the source into it. A read-only claim of a snapshot becomes a view of that instead, if it can.
+//! 3. Make the directory and copy the source into it. A read-only claim of a snapshot becomes a view of that
+//!    instead, if it can.
 //! 4. Set the quota, and grant the directory.
 //!
-//! The copy comes before the grant, because a file in a granted directory may not borrow bytes from outside it (ADR 0055).
+//! The copy comes before the grant, because a file in a granted directory may not borrow bytes from outside
+//! it (ADR 0055).
 
 use std::time::{Duration, Instant};
 
@@ -52,7 +54,8 @@ impl Controller {
                 }
                 Ok(pb::CreateVolumeResponse { volume: Some(volume) })
             }
-            // The source has gone, or a quota or limit is reached. After this code, deleting the claim ends the attempts.
+            // The source has gone, or a quota or limit is reached. After this code, deleting the claim ends
+            // the attempts.
             Err(error)
                 if matches!(error.code, Code::NotFound | Code::ResourceExhausted | Code::AlreadyExists)
                     && volume.record.stage != Stage::Ready =>
@@ -125,8 +128,9 @@ impl Controller {
         Ok(())
     }
 
-    /// Grants a read-only claim the directory of its snapshot, and returns whether it has. A deleted directory cannot be granted. A
-    /// directory that is not the driver's is not granted either, because a grant changes what can be moved out of it.
+    /// Grants a read-only claim the directory of its snapshot, and returns whether it has. A deleted
+    /// directory cannot be granted. A directory that is not the driver's is not granted either, because a
+    /// grant changes what can be moved out of it.
     async fn try_view(&self, root: &Root, name: &Name, volume: &VolumeRecord) -> Result<bool> {
         let may_view = volume.claim.is_read_only && volume.directory.is_none();
         let Some(origin) = volume.origin.as_ref().filter(|_| may_view) else { return Ok(false) };
@@ -158,7 +162,8 @@ impl Controller {
         let to = cluster_path(&root.path_of(name))?;
         let trees = Trees::new(&root.client);
         if from == to {
-            // A sync from the past of its own path is a rollback, which would undelete the directories of the earlier volume.
+            // A sync from the past of its own path is a rollback, which would undelete the directories of the
+            // earlier volume.
             trees.copy(&from, &to, &CopyOptions::new().recursive(true).preserve(true).at(instant)).await?;
         } else {
             trees

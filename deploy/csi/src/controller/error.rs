@@ -26,8 +26,8 @@ impl CallError {
         CallError::new(Code::NotFound, format!("{id} does not exist"))
     }
 
-    /// The same error, of a call that has made something already. After most codes the sidecars assume that nothing was made, and
-    /// would never delete it. After these they repeat the call until it succeeds.
+    /// The same error, of a call that has made something already. After most codes the sidecars assume that
+    /// nothing was made, and would never delete it. After these they repeat the call until it succeeds.
     pub fn unfinished(self) -> CallError {
         if self.code == Code::Aborted { self } else { CallError { code: Code::Unavailable, ..self } }
     }

@@ -38,7 +38,8 @@ impl Controller {
                 client.renew_user(&name.user()).await?
             }
         } else {
-            // A Secret of an earlier installation goes first, or a retry would take it for that of the new user.
+            // A Secret of an earlier installation goes first, or a retry would take it for that of the new
+            // user.
             if has_secret {
                 self.secrets.remove(name).await?;
             }

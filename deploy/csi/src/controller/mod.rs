@@ -1,8 +1,9 @@
 //! `eggs-csi controller`: makes, expands and deletes volumes and snapshots.
 //!
-//! It keeps nothing itself. Each volume and snapshot has a [record](records) in the cluster, which is written before anything else is
-//! made and removed after everything else. So a call that was cut off can be repeated, and the [sweeper](sweep) finds what is left to
-//! delete. What a request means is decided in [`plan`], without the cluster.
+//! It keeps nothing itself. Each volume and snapshot has a [record](records) in the cluster, which is written
+//! before anything else is made and removed after everything else. So a call that was cut off can be
+//! repeated, and the [sweeper](sweep) finds what is left to delete. What a request means is decided in
+//! [`plan`], without the cluster.
 
 mod args;
 mod create;
@@ -118,7 +119,8 @@ struct Controller {
     secrets: Secrets,
     /// The ids on which a call is working.
     busy: Mutex<BTreeSet<String>>,
-    /// Held from the check that a source is not deleted until something keeps its contents, and while a record is marked as deleted.
+    /// Held from the check that a source is not deleted until something keeps its contents, and while a
+    /// record is marked as deleted.
     references: tokio::sync::Mutex<()>,
     /// Wakes the sweeper.
     has_garbage: Notify,

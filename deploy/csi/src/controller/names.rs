@@ -18,7 +18,8 @@ const HASH_DIGITS: usize = 32;
 pub(super) struct Name(String);
 
 impl Name {
-    /// Kubernetes asks for plain names, which stay as they are. CSI allows almost any text, so others are hashed.
+    /// Kubernetes asks for plain names, which stay as they are. CSI allows almost any text, so others are
+    /// hashed.
     pub fn requested(text: &str) -> Result<Name> {
         let is_banned = |c: char| c.is_control() && !matches!(c, '\t' | '\n' | '\r');
         if text.is_empty() || text.len() > REQUESTED_BYTES_MAX || text.contains(is_banned) {

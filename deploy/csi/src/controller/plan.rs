@@ -147,7 +147,8 @@ impl Claim {
         Ok(Claim { parameters: Parameters::parse(&request.parameters)?, content, is_read_only })
     }
 
-    /// Whether a volume that was made for this claim, and has `bytes` now, is what a repeated request asks for.
+    /// Whether a volume that was made for this claim, and has `bytes` now, is what a repeated request asks
+    /// for.
     pub fn check_same(&self, bytes: u64, again: &Claim, range: Range) -> Result {
         let differs = if self.content != again.content {
             "another source".to_owned()
@@ -176,7 +177,8 @@ pub(super) fn only_reads(capabilities: &[pb::VolumeCapability]) -> Result<bool> 
     Ok(only_reads)
 }
 
-/// The sizes that a request accepts. As in CSI, 0 stands for a bound that is not given, and for the size of a volume without a quota.
+/// The sizes that a request accepts. As in CSI, 0 stands for a bound that is not given, and for the size of a
+/// volume without a quota.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Range {
     required: u64,
@@ -222,7 +224,8 @@ impl Range {
     }
 }
 
-/// A part of a list. The token of a page is the id of its first entry, so it stays valid while entries come and go.
+/// A part of a list. The token of a page is the id of its first entry, so it stays valid while entries come
+/// and go.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Page<'a> {
     first: &'a str,
@@ -242,7 +245,8 @@ impl<'a> Page<'a> {
         Ok(Page { first: token, entries_max })
     }
 
-    /// Takes the page from entries in the order of their ids. Returns it with the next token, which is empty at the end.
+    /// Takes the page from entries in the order of their ids. Returns it with the next token, which is empty
+    /// at the end.
     pub fn of<T>(&self, all: impl Iterator<Item = T>, id: impl Fn(&T) -> &str) -> (Vec<T>, String) {
         let mut rest = all.filter(|entry| id(entry) >= self.first);
         let page = rest.by_ref().take(self.entries_max).collect::<Vec<_>>();

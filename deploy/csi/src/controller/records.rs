@@ -1,7 +1,8 @@
-//! What the controller remembers: one key of its root directory for each volume and snapshot, named by the id, with JSON in it.
+//! What the controller remembers: one key of its root directory for each volume and snapshot, named by the
+//! id, with JSON in it.
 //!
-//! No user of a volume can read or change these keys. Each change names the number of the key that it has read, so two controllers
-//! cannot overwrite each other's records.
+//! No user of a volume can read or change these keys. Each change names the number of the key that it has
+//! read, so two controllers cannot overwrite each other's records.
 
 use eggs_client::{Client, Directory, KeyValue};
 use eggs_proto::InodeId;

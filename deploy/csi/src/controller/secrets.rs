@@ -1,7 +1,7 @@
 //! Stage Secrets, through the API of Kubernetes.
 //!
-//! A login must not be in a volume's context, which everybody reads who may list PersistentVolumes. The kubelet reads the Secret, and
-//! passes it only to the call that stages the volume.
+//! A login must not be in a volume's context, which everybody reads who may list PersistentVolumes. The
+//! kubelet reads the Secret, and passes it only to the call that stages the volume.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,5 @@
-//! The calls on snapshots. Each is a named snapshot of the cluster, here called a pin, which outlives its directory.
+//! The calls on snapshots. Each is a named snapshot of the cluster, here called a pin, which outlives its
+//! directory.
 
 use std::time::Duration;
 
@@ -57,8 +58,8 @@ impl Controller {
         Ok(pb::CreateSnapshotResponse { snapshot: describe(&snapshot) })
     }
 
-    /// Finds or makes a pin of the directory of the volume with the id `volume`, and returns its instant. A volume that the sweeper may
-    /// have begun to empty is not found.
+    /// Finds or makes a pin of the directory of the volume with the id `volume`, and returns its instant. A
+    /// volume that the sweeper may have begun to empty is not found.
     pub(super) async fn pin(&self, root: &Root, pin: &str, volume: &str, directory: u64) -> Result<Time> {
         if let Some(instant) = find_pin(root, pin, directory).await? {
             return Ok(instant);

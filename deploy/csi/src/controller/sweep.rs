@@ -1,7 +1,8 @@
 //! The sweeper: removes what the records of deleted volumes and snapshots name, and then those records.
 //!
-//! It runs at every start, so a kill loses nothing. It removes a tree only if its top is the inode that the controller made, under the
-//! name that it gave. A directory that was moved or replaced stays, and so does whatever a link in a volume leads to.
+//! It runs at every start, so a kill loses nothing. It removes a tree only if its top is the inode that the
+//! controller made, under the name that it gave. A directory that was moved or replaced stays, and so does
+//! whatever a link in a volume leads to.
 
 use std::time::Duration;
 

@@ -33,8 +33,8 @@ impl Controller {
         }
     }
 
-    /// Ends the volume's login, and leaves its files to the sweeper. CSI wants success for an id that is not known, and so an existing
-    /// directory simply stays.
+    /// Ends the volume's login, and leaves its files to the sweeper. CSI wants success for an id that is not
+    /// known, and so an existing directory simply stays.
     pub(super) async fn delete_volume(
         &self,
         request: pb::DeleteVolumeRequest,
@@ -185,7 +185,8 @@ pub(super) async fn set_limits(root: &Root, name: &Name, volume: &VolumeRecord) 
     Ok(())
 }
 
-/// Raises the limits that follow the size, of the directory that nodes mount. After an `eggsctl publish` that is not the one in the record.
+/// Raises the limits that follow the size, of the directory that nodes mount. After an `eggsctl publish` that
+/// is not the one in the record.
 async fn raise_limits(root: &Root, name: &Name, volume: &VolumeRecord, bytes: u64) -> Result {
     if volume.is_view {
         return Ok(());

@@ -1,10 +1,12 @@
 //! Replaces the authority of requests before h2 reads them.
 //!
-//! Some clients of the kubelet send the path of the socket as `:authority`, and h2 resets such a request as malformed
-//! (kubernetes#112597). The authority means nothing on a Unix socket, so every one is replaced by a single letter.
+//! Some clients of the kubelet send the path of the socket as `:authority`, and h2 resets such a request as
+//! malformed (kubernetes#112597). The authority means nothing on a Unix socket, so every one is replaced by a
+//! single letter.
 //!
-//! This needs no decoder of HPACK (RFC 7541): clients name the field by its index in the static table. The new value is never longer
-//! than the old one, so the server's dynamic table keeps at least the entries that the client's keeps, at the same indices.
+//! This needs no decoder of HPACK (RFC 7541): clients name the field by its index in the static table. The
+//! new value is never longer than the old one, so the server's dynamic table keeps at least the entries that
+//! the client's keeps, at the same indices.
 
 use std::io;
 

@@ -50,8 +50,8 @@ impl fmt::Debug for Routes {
 }
 
 impl Routes {
-    /// Adds a call, such as `async fn stage(self: Arc<Self>, request: Q) -> Result<A, Status>`. It runs to its end even if the caller
-    /// gives up, so it must bound its own waits.
+    /// Adds a call, such as `async fn stage(self: Arc<Self>, request: Q) -> Result<A, Status>`. It runs to
+    /// its end even if the caller gives up, so it must bound its own waits.
     pub fn with<S, Q, A, F>(
         mut self,
         path: &'static str,
@@ -76,7 +76,8 @@ impl Routes {
     }
 }
 
-/// Listens at `path`, in place of a socket that an earlier process has left. Only the user and the group of this process may connect.
+/// Listens at `path`, in place of a socket that an earlier process has left. Only the user and the group of
+/// this process may connect.
 pub fn bind(path: &Path) -> anyhow::Result<UnixListener> {
     let context = || format!("cannot listen at {}", path.display());
     if let Some(folder) = path.parent() {

@@ -1,6 +1,6 @@
-//! The one exchange between the node plugin and the mounter. The plugin names a volume, and the mounter makes its mount agree with
-//! the record and says how far it is. Both messages carry the sender's descriptors of the connection with the kernel, so each process
-//! has them when the other one ends.
+//! The one exchange between the node plugin and the mounter. The plugin names a volume, and the mounter makes
+//! its mount agree with the record and says how far it is. Both messages carry the sender's descriptors of
+//! the connection with the kernel, so each process has them when the other one ends.
 
 use std::io;
 use std::os::fd::{AsFd as _, OwnedFd};
@@ -54,8 +54,8 @@ pub(crate) async fn exchange(
     let has_none = descriptors.is_empty();
     held.adopt(descriptors, &folder.mountpoint());
     let progress: Progress = serde_json::from_str(&answer)?;
-    // The mounter has given the connection up, for example because its flags have changed. While a copy lives, programs wait for
-    // ever, and no new mount can replace the old one.
+    // The mounter has given the connection up, for example because its flags have changed. While a copy
+    // lives, programs wait for ever, and no new mount can replace the old one.
     if has_none && matches!(progress, Progress::Starting(_) | Progress::Serving) {
         held.let_go();
     }

@@ -1,7 +1,8 @@
 //! `eggs-csi mounter`: runs one mount process for each staged volume of this machine (ADR 0072).
 //!
-//! It starts a mount only when the node plugin names the volume, because the plugin may hold the connection of a former mounter.
-//! It never unmounts: on SIGTERM its processes store what programs have written, and later calls wait for the next mounter.
+//! It starts a mount only when the node plugin names the volume, because the plugin may hold the connection
+//! of a former mounter. It never unmounts: on SIGTERM its processes store what programs have written, and
+//! later calls wait for the next mounter.
 
 pub(crate) mod link;
 mod volume;
@@ -43,7 +44,8 @@ pub struct Args {
     /// The program that mounts
     #[arg(long, value_name = "PROGRAM", default_value = "eggsctl")]
     eggsctl: PathBuf,
-    /// A flag for every `eggsctl mount`, as in --mount-arg=--meta-ttl=5s. The mount options of a volume override it
+    /// A flag for every `eggsctl mount`, as in --mount-arg=--meta-ttl=5s. The mount options of a volume
+    /// override it
     #[arg(long = "mount-arg", value_name = "FLAG", allow_hyphen_values = true)]
     mount_args: Vec<String>,
 }

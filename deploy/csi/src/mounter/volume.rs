@@ -13,7 +13,8 @@ use parking_lot::Mutex;
 use super::Args;
 use crate::node::state::{Folder, Record};
 
-/// A process that does not report for this long is replaced. Calls wait as long for one that cannot reach the cluster.
+/// A process that does not report for this long is replaced. Calls wait as long for one that cannot reach the
+/// cluster.
 const GRACE: Duration = Duration::from_secs(60);
 /// Between attempts to mount.
 const PAUSE: Duration = Duration::from_secs(2);

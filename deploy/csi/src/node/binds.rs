@@ -1,4 +1,5 @@
-//! Bind mounts. Nothing here sends a request to a mount, so all of it works while the cluster or the mounter is down.
+//! Bind mounts. Nothing here sends a request to a mount, so all of it works while the cluster or the mounter
+//! is down.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -34,7 +35,8 @@ pub(super) fn bind(source: &Mounted, target: &Path, is_read_only: bool) -> io::R
         make_read_only(&tree)?;
     }
     tolerate(fs::DirBuilder::new().mode(0o000).create(target), ErrorKind::AlreadyExists)?;
-    // A mount on top of a dead one would also appear on top of all its copies, and make read-only ones writable.
+    // A mount on top of a dead one would also appear on top of all its copies, and make read-only ones
+    // writable.
     unbind(target)?;
     Ok(move_mount(&tree, "", CWD, target, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)?)
 }

@@ -1,8 +1,8 @@
 //! `eggs-csi node`: answers the kubelet of this machine (ADR 0072).
 //!
-//! Staging writes a record, by which the [mounter](crate::mounter) mounts the volume in the state directory. The kubelet's staging
-//! path stays empty, so the kubelet never waits there for a cluster that is down. Publishing makes a bind mount. This process serves
-//! no mount, so pods do not notice its restart.
+//! Staging writes a record, by which the [mounter](crate::mounter) mounts the volume in the state directory.
+//! The kubelet's staging path stays empty, so the kubelet never waits there for a cluster that is down.
+//! Publishing makes a bind mount. This process serves no mount, so pods do not notice its restart.
 
 mod binds;
 mod registration;

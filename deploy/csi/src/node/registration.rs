@@ -1,4 +1,5 @@
-//! Tells the kubelet of this driver: the kubelet calls every socket that appears in its registration directory.
+//! Tells the kubelet of this driver: the kubelet calls every socket that appears in its registration
+//! directory.
 
 use std::path::Path;
 use std::sync::Arc;

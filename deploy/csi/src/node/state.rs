@@ -1,7 +1,8 @@
 //! What a node knows of its staged volumes. The plugin writes it, and the mounter reads it.
 //!
-//! `volumes/KEY` in the state directory has the record `volume.json`, the `login`, and the mountpoint `mount`. A folder without a
-//! record is what an interrupted call has left. The mounter may be older than the plugin, so records only gain optional fields.
+//! `volumes/KEY` in the state directory has the record `volume.json`, the `login`, and the mountpoint
+//! `mount`. A folder without a record is what an interrupted call has left. The mounter may be older than the
+//! plugin, so records only gain optional fields.
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File, Permissions};
@@ -17,8 +18,8 @@ const KEY_DIGITS: usize = 32;
 /// The flag that the plugin and the mounter share.
 #[derive(Debug, Clone, clap::Args)]
 pub struct StateArgs {
-    /// A directory of the machine for mounts, logins and records. The node plugin and the mounter need the same one, with mounts
-    /// propagated in both directions
+    /// A directory of the machine for mounts, logins and records. The node plugin and the mounter need the
+    /// same one, with mounts propagated in both directions
     #[arg(long, value_name = "DIR", default_value = "/var/lib/eggsfs-csi")]
     state_dir: PathBuf,
 }

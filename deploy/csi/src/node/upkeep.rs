@@ -1,5 +1,5 @@
-//! What the plugin does without being called: it exchanges connections with the mounter, replaces dead bind mounts, and removes what
-//! interrupted calls or a boot have left.
+//! What the plugin does without being called: it exchanges connections with the mounter, replaces dead bind
+//! mounts, and removes what interrupted calls or a boot have left.
 
 use std::io::{self, ErrorKind};
 use std::path::Path;

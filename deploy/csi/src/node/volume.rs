@@ -1,5 +1,5 @@
-//! One volume on this node: what staging and publishing do. Every step can be repeated, and a call that was killed halfway is finished
-//! by its repetition or by the [upkeep](super::upkeep).
+//! One volume on this node: what staging and publishing do. Every step can be repeated, and a call that was
+//! killed halfway is finished by its repetition or by the [upkeep](super::upkeep).
 
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
@@ -167,7 +167,8 @@ impl Volume {
         self.dismantle().await
     }
 
-    /// Ends the mount, and removes the folder. If the cluster is down, the mount's process goes on storing in the background.
+    /// Ends the mount, and removes the folder. If the cluster is down, the mount's process goes on storing in
+    /// the background.
     pub async fn dismantle(&self) -> Result<(), Status> {
         self.folder.forget().map_err(failed)?;
         self.held.let_go();
@@ -223,7 +224,8 @@ impl Volume {
         self.write(record).await
     }
 
-    /// Lets a group write to the top directory. What is made below it inherits the group, so nothing walks the tree.
+    /// Lets a group write to the top directory. What is made below it inherits the group, so nothing walks
+    /// the tree.
     async fn give_to(&self, group: u32) -> Result<(), Status> {
         let give = move |top: &Path| {
             let found = fs::metadata(top)?;
@@ -248,7 +250,8 @@ impl Volume {
 
     pub async fn unpublish(&self, target: PathBuf) -> Result<(), Status> {
         let _turn = self.take_turn().await?;
-        // First, so that the upkeep does not mount it again. If the disk is full, it forgets the target when that is gone.
+        // First, so that the upkeep does not mount it again. If the disk is full, it forgets the target when
+        // that is gone.
         if let Ok(Some(mut record)) = self.record()
             && record.targets.remove(&target).is_some()
             && let Err(error) = self.write(record).await

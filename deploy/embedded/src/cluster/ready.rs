@@ -33,7 +33,8 @@ impl Cluster {
         self.awaited.as_deref()
     }
 
-    /// Waits until the shards are checked, however long that takes, and everything serves. It can be cancelled and called again.
+    /// Waits until the shards are checked, however long that takes, and everything serves. It can be
+    /// cancelled and called again.
     ///
     /// # Errors
     /// If a part of the cluster ends, or is not there in time.
@@ -47,7 +48,8 @@ impl Cluster {
             if !self.is_ready {
                 let limit = if self.common.others.is_empty() { READY_MAX } else { OTHERS_MAX };
                 match self.wait_until_ready(limit).await {
-                    // After a power cut this host may be the first one back, and the next one needs it for a quorum.
+                    // After a power cut this host may be the first one back, and the next one needs it for a
+                    // quorum.
                     Err(StartError::NotReady { what }) if is_grown(self.data()) => self.awaited = Some(what),
                     Err(error) => return Err(error),
                     Ok(()) => self.raise_levels().await,
@@ -59,9 +61,11 @@ impl Cluster {
         })
     }
 
-    /// Brings all shards to the cluster's level. New shards begin at level 0, where they keep no past and refuse later features.
+    /// Brings all shards to the cluster's level. New shards begin at level 0, where they keep no past and
+    /// refuse later features.
     ///
-    /// A shard misses a pass if its leader changes meanwhile, so this repeats until some replica of each shard has the level.
+    /// A shard misses a pass if its leader changes meanwhile, so this repeats until some replica of each
+    /// shard has the level.
     async fn raise_levels(&self) {
         let began = Instant::now();
         loop {
@@ -75,7 +79,8 @@ impl Cluster {
         }
     }
 
-    /// Until shuckle knows of everything: every group is led and has its replicas, every disk that was opened.
+    /// Until shuckle knows of everything: every group is led and has its replicas, every disk that was
+    /// opened.
     async fn wait_until_ready(&mut self, limit: Duration) -> Result<(), StartError> {
         let addresses = self.common.shuckles();
         let disks = self.hosts.iter().flatten().map(RunningHost::disks).sum();
@@ -118,13 +123,14 @@ impl Cluster {
     }
 }
 
-/// The pause before the next check, after waiting for `waited`. Each check makes the registry build a map, and on a host that is short of
-/// CPU that would take the time that the start needs.
+/// The pause before the next check, after waiting for `waited`. Each check makes the registry build a map,
+/// and on a host that is short of CPU that would take the time that the start needs.
 fn look_interval(waited: Duration) -> Duration {
     (waited / 16).clamp(LOOK_INTERVAL, LOOK_INTERVAL_MAX)
 }
 
-/// A number that rises with each step of a start: a store or disk registers, or a group gets a member or a leader.
+/// A number that rises with each step of a start: a store or disk registers, or a group gets a member or a
+/// leader.
 fn progress(map: &pb::ClusterMapReply) -> usize {
     let of_group = |place: &pb::GroupPlace| {
         place.wanted.len()

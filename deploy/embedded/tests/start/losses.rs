@@ -80,7 +80,8 @@ async fn no_lost_file_or_host_stops_three_replicas() {
     let error = Cluster::start(config(&data, None)).await.unwrap_err().to_string();
     assert!(error.contains("64 hexadecimal digits") && read("secret") == mistaken.as_bytes(), "{error}");
 
-    // A secret that people have replaced stays, and the cluster stays closed. Then it is the one that comes back.
+    // A secret that people have replaced stays, and the cluster stays closed. Then it is the one that comes
+    // back.
     let new = "07".repeat(32);
     fs::write(data.join("secret"), &new).unwrap();
     start_and_stop(&data, "a new secret").await;

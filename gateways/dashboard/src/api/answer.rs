@@ -1,6 +1,7 @@
 //! The answer at the top of the page: whether the files are safe, and what the cluster can lose.
 //!
-//! It comes from the map of the registry in this process, so there is an answer also while no client can connect.
+//! It comes from the map of the registry in this process, so there is an answer also while no client can
+//! connect.
 
 mod problems;
 
@@ -117,7 +118,8 @@ async fn root(state: &Shared, who: Who) -> Result<Root> {
     Ok(Root { policies: caller.client.policies("/").await?.effective, is_empty, began })
 }
 
-/// The verdict, and its two sentences. Files are called safe only if the safety model has a host and a device to spare for each of them.
+/// The verdict, and its two sentences. Files are called safe only if the safety model has a host and a device
+/// to spare for each of them.
 fn judge(map: &ClusterMapReply, trouble: Option<&str>, found: &[Finding]) -> (Verdict, String, String) {
     let safety = Safety::of(map);
     let at_risk = repairs::files_at_risk(map).unwrap_or_default();

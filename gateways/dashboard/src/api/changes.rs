@@ -1,4 +1,5 @@
-//! Changes of names: new directories, moving, deleting, and restoring. What they remove or replace stays in the past.
+//! Changes of names: new directories, moving, deleting, and restoring. What they remove or replace stays in
+//! the past.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -109,7 +109,8 @@ async fn download(
     send_file(&state, file, path.name().unwrap_or_default(), inline, &request, check).await
 }
 
-/// The answer with a file, or with the range of it that `request` asks for. `check` ends the chunks when the caller loses its right to them.
+/// The answer with a file, or with the range of it that `request` asks for. `check` ends the chunks when the
+/// caller loses its right to them.
 pub(crate) async fn send_file(
     state: &Shared,
     file: FileReader,
@@ -156,8 +157,8 @@ pub(super) fn while_let_in(chunks: Chunks, state: Arc<Shared>, caller: Caller) -
     checked.boxed()
 }
 
-/// The owner of a new entry: that of the user, or else that of the nearest directory above, because mounts could not change what root
-/// owns.
+/// The owner of a new entry: that of the user, or else that of the nearest directory above, because mounts
+/// could not change what root owns.
 pub(super) async fn new_owner(caller: &Caller, path: &Path) -> Result<(u32, u32)> {
     if let Some(owner) = caller.who.owner() {
         return Ok(owner);

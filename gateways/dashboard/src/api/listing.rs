@@ -166,7 +166,8 @@ impl Source<'_> {
         Ok(chosen)
     }
 
-    /// The living names of the directory, and the directories among them. Totals tell that without reading the entries of files.
+    /// The living names of the directory, and the directories among them. Totals tell that without reading
+    /// the entries of files.
     async fn count(&self) -> Result<(usize, usize)> {
         let census = self.view.client().census().await?;
         let all = census.usage(self.directory).await?.entries();

@@ -1,6 +1,7 @@
 //! A directory as a zip, of any size and with bounded memory.
 //!
-//! The tree is listed first, so that a refusal gets a status. The listing is kept, since the end of a zip names all entries again.
+//! The tree is listed first, so that a refusal gets a status. The listing is kept, since the end of a zip
+//! names all entries again.
 
 mod write;
 
@@ -40,7 +41,8 @@ const PATH_BYTES_MAX: usize = u16::MAX as usize - 1;
 const MEMORY_BYTES: usize = 256 << 20;
 /// What one zip holds for the parts of files on their way.
 const BUFFER_BYTES: u32 = 16 << 20;
-/// What it holds for an entry, besides three copies of its path: in the listing, in the writer, and in the last chunk.
+/// What it holds for an entry, besides three copies of its path: in the listing, in the writer, and in the
+/// last chunk.
 const ENTRY_BYTES: usize = 400;
 /// What it may hold for all entries.
 const LISTING_BYTES_MAX: usize = 96 << 20;
@@ -148,7 +150,8 @@ impl Zip {
         if !view.time().is_unset() {
             return Ok(zip);
         }
-        // Files may have moved during that listing. But it has made mounts send what they had queued, which one of an instant does not.
+        // Files may have moved during that listing. But it has made mounts send what they had queued, which
+        // one of an instant does not.
         drop(zip);
         Zip::list_in(state, memory, view.client().at(view.client().now()), directory, names).await
     }
@@ -212,7 +215,8 @@ impl Zip {
         Ok(())
     }
 
-    /// `name` is that of the download, without `.zip`. `check` ends the chunks when the caller loses its right to them.
+    /// `name` is that of the download, without `.zip`. `check` ends the chunks when the caller loses its
+    /// right to them.
     pub(crate) fn respond(self, name: &[u8], check: impl FnOnce(Chunks) -> Chunks<Error>) -> Response {
         let headers = [
             (header::CONTENT_TYPE, "application/zip".to_owned()),

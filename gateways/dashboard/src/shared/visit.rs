@@ -1,6 +1,7 @@
 //! One request of a link's holder, and the only way from its names to inodes (DB-5).
 //!
-//! Names are looked up one by one, from the link's directory. Symbolic links are never followed, and no name is `..`.
+//! Names are looked up one by one, from the link's directory. Symbolic links are never followed, and no name
+//! is `..`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -84,7 +85,8 @@ impl Visit {
         }
     }
 
-    /// The file or directory at these names below the link. The link of a file may end with the file's own name.
+    /// The file or directory at these names below the link. The link of a file may end with the file's own
+    /// name.
     pub async fn find(&self, names: &[Bytes]) -> Result<InodeId> {
         let mut found = InodeId(self.link.directory);
         let file = &self.link.name;

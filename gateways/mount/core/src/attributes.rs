@@ -6,7 +6,8 @@ use eggs_proto::{Device, InodeId, InodeType, Time};
 
 use crate::request::NameInDir;
 
-/// Stands for the version of a file that has none yet. It is the id of a regular file, but no shard gives out the counter 0.
+/// Stands for the version of a file that has none yet. It is the id of a regular file, but no shard gives out
+/// the counter 0.
 pub const UNPUBLISHED: InodeId = InodeId(1 << 61);
 
 /// Which tree is looked at.
@@ -19,8 +20,8 @@ pub enum View {
     Dead,
 }
 
-/// Attributes of an inode. Times are those of [`eggs_proto::Time`]; `mtime`, `atime` and `born_at` may be before 1970, and are unset
-/// if they are not known.
+/// Attributes of an inode. Times are those of [`eggs_proto::Time`]; `mtime`, `atime` and `born_at` may be
+/// before 1970, and are unset if they are not known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Attributes {
     pub inode: InodeId,

@@ -1,15 +1,16 @@
 //! Locks of flock(2) and fcntl(2) that hold across hosts (MT-14).
 //!
-//! The cluster knows which ranges of a file each mount holds, under the mount's lease. [`Locks`] knows the programs of this host, and
-//! grants them parts of these ranges. Between taking a range and granting it, the open file moves to its newest version. Before a range
-//! goes back, what was written is published. A range that programs have unlocked is kept for [`KEPT_FOR`] unless another host asks
-//! for it, so a database that one host uses costs no requests.
+//! The cluster knows which ranges of a file each mount holds, under the mount's lease. [`Locks`] knows the
+//! programs of this host, and grants them parts of these ranges. Between taking a range and granting it, the
+//! open file moves to its newest version. Before a range goes back, what was written is published. A range
+//! that programs have unlocked is kept for [`KEPT_FOR`] unless another host asks for it, so a database that
+//! one host uses costs no requests.
 //!
-//! The shell reports [`Event`]s and runs [`Job`]s, one at a time for each [`Key`]. A job ends within the grace time unless it makes
-//! progress. If it fails, so do the calls that wait for it.
+//! The shell reports [`Event`]s and runs [`Job`]s, one at a time for each [`Key`]. A job ends within the
+//! grace time unless it makes progress. If it fails, so do the calls that wait for it.
 //!
-//! Reading order: `ranges`, `holders` (the programs of this host), `claim` (what the cluster has granted), `file` (both together),
-//! [`family`] (other files that a lock covers).
+//! Reading order: `ranges`, `holders` (the programs of this host), `claim` (what the cluster has granted),
+//! `file` (both together), [`family`] (other files that a lock covers).
 
 mod claim;
 pub mod family;
@@ -86,7 +87,8 @@ pub struct Blocker {
 pub enum Event {
     /// It gets one [`Output::Reply`].
     Asked(RequestId, LockCall),
-    /// The caller has got a signal. As on a local disk, that ends its call only if it waits for a holder, now or later.
+    /// The caller has got a signal. As on a local disk, that ends its call only if it waits for a holder, now
+    /// or later.
     Interrupted(RequestId),
     /// The caller was killed, and cannot end before it has an answer.
     Killed(RequestId),
@@ -123,18 +125,20 @@ impl Event {
 /// Work for the shell. It ends with [`Event::Done`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Job {
-    /// Sends `SetLock` to get a range. The first one chooses the lease, which the key keeps until [`Job::LeaveLease`].
+    /// Sends `SetLock` to get a range. The first one chooses the lease, which the key keeps until
+    /// [`Job::LeaveLease`].
     Take(LockAction, Range),
     /// Sends a `SetLock` that no other holder can be in the way of.
     Tell(LockAction, Range),
-    /// Moves a node to the newest version, with what was written through other nodes of the file. `grant`: the number of the latest
-    /// grant, if other hosts may have written since the last refresh.
+    /// Moves a node to the newest version, with what was written through other nodes of the file. `grant`:
+    /// the number of the latest grant, if other hosts may have written since the last refresh.
     Refresh { node: NodeId, grant: Option<u64> },
     /// Publishes what was written.
     Publish,
     /// Waits until the lease is trusted again.
     Confirm,
-    /// Gives up what was written under a lease that has ended. `was_locked`: a program still believes that it has a lock.
+    /// Gives up what was written under a lease that has ended. `was_locked`: a program still believes that it
+    /// has a lock.
     Discard { was_locked: bool },
     /// Forgets the lease that has ended.
     LeaveLease,
@@ -177,7 +181,8 @@ impl Locks {
         outputs
     }
 
-    /// The file may have changed in a way that its nodes do not show, so the next holder waits for a [`Job::Refresh`].
+    /// The file may have changed in a way that its nodes do not show, so the next holder waits for a
+    /// [`Job::Refresh`].
     pub fn doubt(&mut self, key: Key) {
         self.files.entry(key).and_modify(File::doubt);
     }
@@ -192,7 +197,8 @@ impl Locks {
         self.files.get(&key).into_iter().flat_map(|file| file.holders.nodes())
     }
 
-    /// Whether the caller would wait for a program of this host that waits for the caller. As in Linux, flock(2) is not checked.
+    /// Whether the caller would wait for a program of this host that waits for the caller. As in Linux,
+    /// flock(2) is not checked.
     fn would_deadlock(&self, key: Key, call: &LockCall) -> bool {
         if call.action != Action::Wait || key.kind != LockKind::Fcntl {
             return false;

@@ -1,17 +1,19 @@
 //! What a mount knows of names: the nodes that the kernel has, where each was found, and open directories.
 //!
-//! [`Names::step`] takes one event and says what to do. A request of the kernel is answered at once, or leads to a call to the
-//! cluster; the answer to that call comes back with the request, so nothing is kept here of requests that wait.
+//! [`Names::step`] takes one event and says what to do. A request of the kernel is answered at once, or leads
+//! to a call to the cluster; the answer to that call comes back with the request, so nothing is kept here of
+//! requests that wait.
 //!
-//! A node stands for a file, not for a version: when a file is saved over, its node moves on to the new version. It does so only if no
-//! handle is open, since programs that have read half of a version need the rest of the same one (MT-10). Then the new version gets
-//! a node of its own, unless it has only grown (`following`).
+//! A node stands for a file, not for a version: when a file is saved over, its node moves on to the new
+//! version. It does so only if no handle is open, since programs that have read half of a version need the
+//! rest of the same one (MT-10). Then the new version gets a node of its own, unless it has only grown
+//! (`following`).
 //!
-//! While programs of this host write a file, the shell knows best how it is, and tells ([`Event::Written`]). All who open it get the same
-//! node then, whichever version the cluster has.
+//! While programs of this host write a file, the shell knows best how it is, and tells ([`Event::Written`]).
+//! All who open it get the same node then, whichever version the cluster has.
 //!
-//! Replies say how long the kernel may believe them. A reply that was on its way while the same thing was changed through this mount
-//! may be older than that change, and is believed for no time at all.
+//! Replies say how long the kernel may believe them. A reply that was on its way while the same thing was
+//! changed through this mount may be older than that change, and is believed for no time at all.
 
 mod acls;
 mod attributes;
@@ -86,7 +88,8 @@ pub struct Settings {
     /// Shown as the owner of everything.
     pub uid: Option<u32>,
     pub gid: Option<u32>,
-    /// Set if the mount stands for one user of the cluster. New entries get this owner in place of the calling process's.
+    /// Set if the mount stands for one user of the cluster. New entries get this owner in place of the
+    /// calling process's.
     pub owner: Option<Owner>,
     /// How long the kernel may believe names and attributes.
     pub believed: Duration,
@@ -427,7 +430,8 @@ impl Names {
         self.settings.gid.or(self.nodes.get(node).map(|node| node.attributes.gid))
     }
 
-    /// A file handle outlasts its mount, and must not name what the next one gives the same number. Must come before the first step.
+    /// A file handle outlasts its mount, and must not name what the next one gives the same number. Must come
+    /// before the first step.
     pub fn skip_own_numbers(&mut self, random: u32) {
         self.nodes.own.skip(random);
     }

@@ -1,8 +1,8 @@
 //! The numbers of files: what programs see as `st_ino`, and the kernel as its node.
 //!
-//! A file keeps its number when it is saved over: `tail -F`, `rsync` and the index of git look at it. So numbers come from the
-//! identity of a file, which all its versions share. They are below 2^53: programs that keep numbers as floating point would mix up
-//! longer ones.
+//! A file keeps its number when it is saved over: `tail -F`, `rsync` and the index of git look at it. So
+//! numbers come from the identity of a file, which all its versions share. They are below 2^53: programs that
+//! keep numbers as floating point would mix up longer ones.
 //!
 //! | number | of |
 //! |---|---|
@@ -34,8 +34,8 @@ impl NodeId {
     }
 }
 
-/// How many processes have answered for a mount before this one. Each has its own handles and numbers, since the kernel may still have
-/// those of the others.
+/// How many processes have answered for a mount before this one. Each has its own handles and numbers, since
+/// the kernel may still have those of the others.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Incarnation(pub u16);
 
@@ -82,8 +82,8 @@ pub fn number(inode: InodeId, identity: u64) -> NodeId {
         return NodeId(identity);
     }
     let id = if identity == 0 { inode } else { InodeId(identity) };
-    // A shard has made 2^41 inodes in 7 years of 10,000 a second. After that, two files may have the same number; the second one that
-    // the kernel sees gets another from its mount.
+    // A shard has made 2^41 inodes in 7 years of 10,000 a second. After that, two files may have the same
+    // number; the second one that the kernel sees gets another from its mount.
     let counter = id.counter() & ((1 << COUNTER_BITS) - 1);
     let kind = (id.0 >> KIND_AT) & 3;
     let place = (kind << SHARD_BITS) | u64::from(id.shard().0);

@@ -1,8 +1,8 @@
 //! Which policies hold in the directories that files are written in.
 //!
-//! A directory inherits from all directories above it, and to ask for each of them costs a request. So what the cluster has said of a
-//! directory is used for a while. A file in another directory of the same tree then costs one request, or none if that directory was made
-//! through this mount.
+//! A directory inherits from all directories above it, and to ask for each of them costs a request. So what
+//! the cluster has said of a directory is used for a while. A file in another directory of the same tree then
+//! costs one request, or none if that directory was made through this mount.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -39,8 +39,8 @@ impl KnownPolicies {
         self.directories.insert(directory, Known { own, parent, until: now + KNOWN_FOR });
     }
 
-    /// Adds all directories that are known. Returns the first one above them, of which the cluster must be asked. `None`: nothing is
-    /// missing.
+    /// Adds all directories that are known. Returns the first one above them, of which the cluster must be
+    /// asked. `None`: nothing is missing.
     pub fn add_to(&self, lineage: &mut Lineage, now: Duration) -> Option<InodeId> {
         loop {
             let missing = lineage.missing()?;

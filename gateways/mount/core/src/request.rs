@@ -1,5 +1,5 @@
-//! All that goes into [`Names`](crate::Names) and comes out: requests of the kernel and their replies, calls to the cluster and their
-//! answers. Requests about contents ([`FileRequest`]) do not pass through it.
+//! All that goes into [`Names`](crate::Names) and comes out: requests of the kernel and their replies, calls
+//! to the cluster and their answers. Requests about contents ([`FileRequest`]) do not pass through it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -139,14 +139,16 @@ pub struct Opening {
 }
 
 impl Opening {
-    /// Whether the file may be changed through the handle. Even a file that is opened for reading may be emptied by that.
+    /// Whether the file may be changed through the handle. Even a file that is opened for reading may be
+    /// emptied by that.
     pub fn changes(&self) -> bool {
         self.write || self.empty
     }
 }
 
-/// What the kernel asks about names, attributes and directories, and to open files. `Create` makes a file and opens it. `Truncate` is
-/// truncate(2) by a thread, which changes attributes too. Threads are named as /proc does; 0 cannot be seen from here.
+/// What the kernel asks about names, attributes and directories, and to open files. `Create` makes a file and
+/// opens it. `Truncate` is truncate(2) by a thread, which changes attributes too. Threads are named as /proc
+/// does; 0 cannot be seen from here.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Request {
     Lookup { parent: NodeId, name: Bytes, thread: u32 },
@@ -215,7 +217,8 @@ impl Request {
 pub enum FileRequest {
     /// Gets fewer than `length` bytes only at the end of the file.
     Read { offset: u64, length: u32 },
-    /// write(2), or a page of mapped memory. `removes_setid`: this takes away what [`crate::attributes::without_setid`] says.
+    /// write(2), or a page of mapped memory. `removes_setid`: this takes away what
+    /// [`crate::attributes::without_setid`] says.
     Write { offset: u64, data: Bytes, kind: WriteKind, removes_setid: bool },
     /// ftruncate(2). `changes` are made together with it.
     Resize { size: u64, changes: Changes },
@@ -252,11 +255,13 @@ impl FileRequest {
     }
 }
 
-/// A file that is open for writing: from the first open for writing until nobody has it open any more, not even for reading.
+/// A file that is open for writing: from the first open for writing until nobody has it open any more, not
+/// even for reading.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Writable {
     pub node: NodeId,
-    /// The handle that it began with. It tells this time from earlier ones at which the same file was open for writing.
+    /// The handle that it began with. It tells this time from earlier ones at which the same file was open
+    /// for writing.
     pub first: HandleId,
     /// `None`: it has no name any more.
     pub place: Option<NameInDir>,
@@ -269,7 +274,8 @@ pub struct Writable {
 pub enum Call {
     /// Answers `Found`. With a handle, a file is opened under it if that works, and the answer is `Opened`.
     Lookup { view: View, place: NameInDir, open: Option<HandleId> },
-    /// The root of the mount at a time that people have typed, or in the snapshot of this name. Answers `Root`.
+    /// The root of the mount at a time that people have typed, or in the snapshot of this name. Answers
+    /// `Root`.
     Root { time: Bytes },
     /// The root of the mount in a snapshot. Answers `Root`.
     Snapshot { name: Bytes },
@@ -277,22 +283,26 @@ pub enum Call {
     Snapshots,
     /// The directory that has the mounted path now. Answers `Found`, or ESTALE if no directory has that path.
     Mounted,
-    /// Whether a directory is still in use. `names` led to it from the root of the mount, if they are known. Answers `Done` if they
-    /// still do, or if it was only moved, and `Gone` if it was removed or is being removed.
+    /// Whether a directory is still in use. `names` led to it from the root of the mount, if they are known.
+    /// Answers `Done` if they still do, or if it was only moved, and `Gone` if it was removed or is being
+    /// removed.
     CheckPath { names: Option<Vec<Bytes>>, directory: InodeId },
     /// Answers `Found`.
     Stat { view: View, inode: InodeId },
-    /// Opens what has the place, or without one the inode itself, and keeps it under the handle. Answers `Found`.
+    /// Opens what has the place, or without one the inode itself, and keeps it under the handle. Answers
+    /// `Found`.
     Open { view: View, place: Option<NameInDir>, inode: InodeId, handle: HandleId },
-    /// Opens a file for writing under the handle. It was opened under it by [`Call::Open`], unless `is_new`: then it was made just now.
-    /// Answers `Done`.
+    /// Opens a file for writing under the handle. It was opened under it by [`Call::Open`], unless `is_new`:
+    /// then it was made just now. Answers `Done`.
     Write { file: Writable, handle: HandleId, how: Opening, is_new: bool },
     /// Opens a file for writing under the handle, gives it this size, and publishes it. Answers `Done`.
     Truncate { file: Writable, handle: HandleId, size: u64, thread: u32 },
-    /// Another mount has published the version `to` over the version `from` of a file that is open for writing here. It moves on if
-    /// nothing was changed here. Answers `Done`. Place and handle are those of the [`Call::Open`] that has found the version.
+    /// Another mount has published the version `to` over the version `from` of a file that is open for
+    /// writing here. It moves on if nothing was changed here. Answers `Done`. Place and handle are those of
+    /// the [`Call::Open`] that has found the version.
     Follow { node: NodeId, from: InodeId, to: InodeInfo, place: Option<NameInDir>, handle: HandleId },
-    /// Whether a thread waits in rename(2), as /proc says. Its look-up has found `entry`. Answers `IsRenaming`.
+    /// Whether a thread waits in rename(2), as /proc says. Its look-up has found `entry`. Answers
+    /// `IsRenaming`.
     IsRenaming { thread: u32, entry: Entry },
     /// An identity for a file that the cluster does not know yet. Answers `Number`.
     Number,
@@ -302,9 +312,11 @@ pub enum Call {
     ReadLink { inode: InodeId },
     /// Names after `after`, of which the first is number `first`. Answers `Page`.
     List { view: View, directory: InodeId, after: Bytes, first: u64, plus: bool },
-    /// Names after `after`, with the attributes that the directory's own shard has. `asked_at` is now. Answers `Page`.
+    /// Names after `after`, with the attributes that the directory's own shard has. `asked_at` is now.
+    /// Answers `Page`.
     Nearby { directory: InodeId, after: Bytes, asked_at: Duration },
-    /// The first page of a directory, with attributes, for a walk that goes on below it and then with `next`. Answers `Pages`.
+    /// The first page of a directory, with attributes, for a walk that goes on below it and then with `next`.
+    /// Answers `Pages`.
     ListAhead { directory: InodeId, next: Vec<InodeId> },
     /// What has the name of a file whose attributes are to be changed. Answers `Found`.
     Named { place: NameInDir },
@@ -312,8 +324,8 @@ pub enum Call {
     MakeEggs { place: NameInDir, permissions: NewPermissions },
     /// Answers `Made`.
     Make { place: NameInDir, what: New, permissions: NewPermissions },
-    /// Gives the file at `from` another name. `known`: its version and identity. Answers `Linked`, or `Changed` for a
-    /// [closed plain file](crate::Names::is_closed_plain_file).
+    /// Gives the file at `from` another name. `known`: its version and identity. Answers `Linked`, or
+    /// `Changed` for a [closed plain file](crate::Names::is_closed_plain_file).
     Link { node: NodeId, from: NameInDir, known: (InodeId, u64), to: NameInDir },
     /// Answers `Changed`.
     Remove { place: NameInDir, is_directory: bool },
@@ -327,7 +339,8 @@ pub enum Call {
     RemoveXattr { inode: InodeId, name: Bytes },
     /// Answers `Done`.
     SetAcl { inode: InodeId, change: AclChange },
-    /// Puts the device 0:0 at the old name of a rename, by which overlayfs hides that name of its lower layers. Answers `Changed`.
+    /// Puts the device 0:0 at the old name of a rename, by which overlayfs hides that name of its lower
+    /// layers. Answers `Changed`.
     Whiteout { place: NameInDir, owner: Owner },
 }
 
@@ -390,7 +403,8 @@ pub struct Listed {
 pub struct Question {
     pub request: Request,
     pub call: Call,
-    /// How many changes had been made through this mount. An answer may be older than those that were made since.
+    /// How many changes had been made through this mount. An answer may be older than those that were made
+    /// since.
     pub(crate) asked: u64,
     pub(crate) asked_at: Duration,
     /// What waits for the answer to [`Call::Mounted`] or [`Call::CheckPath`].
@@ -415,7 +429,8 @@ pub enum Event {
     Forgotten { node: NodeId, count: u64 },
     /// The kernel did not get this reply, since its request had been answered before.
     Undelivered(Reply),
-    /// A file that is open for writing has changed. `found` is what programs of this host see, with the last published version.
+    /// A file that is open for writing has changed. `found` is what programs of this host see, with the last
+    /// published version.
     Written {
         node: NodeId,
         /// [`Writable::first`]

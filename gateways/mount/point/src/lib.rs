@@ -1,5 +1,5 @@
-//! Mountpoints of this host: the kernel's table of mounts, checks of a place, and unmounting. It also has the log file of a
-//! background process.
+//! Mountpoints of this host: the kernel's table of mounts, checks of a place, and unmounting. It also has the
+//! log file of a background process.
 //!
 //! This is all that the mount of a cluster and `eggsctl chaos` have in common.
 //!
@@ -52,8 +52,9 @@ pub enum Unfit {
     Io(#[from] io::Error),
 }
 
-/// Whether the process of the mount at a place has ended, by the word of the kernel: for a dead process it refuses, and a live one is asked.
-/// That may take as long as it likes, so it happens on a thread that is left behind then.
+/// Whether the process of the mount at a place has ended, by the word of the kernel: for a dead process it
+/// refuses, and a live one is asked. That may take as long as it likes, so it happens on a thread that is
+/// left behind then.
 pub fn is_dead(mountpoint: &Path) -> bool {
     let (sender, answer) = mpsc::channel();
     let place = mountpoint.to_owned();
@@ -92,8 +93,9 @@ pub fn check_directory(mountpoint: &Path) -> Result<(), Unfit> {
     }
 }
 
-/// The path of a mountpoint as the table of mounts has it. Links are followed without a look at what is mounted at the end, which may be
-/// dead. realpath(3) would look before glibc 2.33, and so would a slash at the end.
+/// The path of a mountpoint as the table of mounts has it. Links are followed without a look at what is
+/// mounted at the end, which may be dead. realpath(3) would look before glibc 2.33, and so would a slash at
+/// the end.
 ///
 /// # Errors
 /// There is no such place.
@@ -154,7 +156,8 @@ pub fn explained(error: io::Error) -> io::Error {
         // The mountpoint was there just now.
         (io::ErrorKind::NotFound, Some(_)) => io::Error::other("this host has no /dev/fuse"),
         (io::ErrorKind::NotFound, None) => without_helper(),
-        // The mountpoint could be read. What mount(2) refuses is tried with fusermount3, or comes without a number.
+        // The mountpoint could be read. What mount(2) refuses is tried with fusermount3, or comes without a
+        // number.
         (io::ErrorKind::PermissionDenied, Some(_)) => {
             io::Error::other("cannot open /dev/fuse: permission denied")
         }
@@ -164,7 +167,8 @@ pub fn explained(error: io::Error) -> io::Error {
     }
 }
 
-/// Other programs that have something of a mount open, or are in it: `PID (name)`. Only those of this user, unless that is root.
+/// Other programs that have something of a mount open, or are in it: `PID (name)`. Only those of this user,
+/// unless that is root.
 pub fn users(mountpoint: &Path) -> Vec<String> {
     let Ok(processes) = std::fs::read_dir("/proc") else { return Vec::new() };
     let users = processes.flatten().filter_map(|process| {

@@ -1,7 +1,7 @@
 //! A log file that is rotated while it is written, also if several processes share it.
 //!
-//! Each writer checks the length of its own open file. The first one to find it too long renames it to `NAME.1`. The others still have
-//! that long file open, so their next write makes them open the new one.
+//! Each writer checks the length of its own open file. The first one to find it too long renames it to
+//! `NAME.1`. The others still have that long file open, so their next write makes them open the new one.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -19,8 +19,9 @@ pub const LOG_BYTES_MAX: u64 = 16 << 20;
 #[derive(Debug)]
 pub struct RotatingLog {
     file: File,
-    /// The file's directory and name. The directory stays open, because its path may later lead into a mount of this process.
-    /// This is `None` for a pipe, a device or a file without a name, which are never rotated.
+    /// The file's directory and name. The directory stays open, because its path may later lead into a mount
+    /// of this process. This is `None` for a pipe, a device or a file without a name, which are never
+    /// rotated.
     place: Option<(OwnedFd, OsString)>,
 }
 
@@ -38,7 +39,8 @@ impl RotatingLog {
         RotatingLog { place: place(), file }
     }
 
-    /// Appends whole lines. Returns whether they went to a new file. If the rotation fails, they go to the old one.
+    /// Appends whole lines. Returns whether they went to a new file. If the rotation fails, they go to the
+    /// old one.
     ///
     /// # Errors
     /// If the lines cannot be written.
@@ -50,7 +52,8 @@ impl RotatingLog {
     fn rotate_if_long(&mut self) -> io::Result<bool> {
         let Some((directory, name)) = &self.place else { return Ok(false) };
         let open = self.file.metadata()?;
-        // The lock keeps a second process from renaming the new file over the old one. No writer waits for it.
+        // The lock keeps a second process from renaming the new file over the old one. No writer waits for
+        // it.
         if open.len() <= LOG_BYTES_MAX || self.file.try_lock().is_err() {
             return Ok(false);
         }

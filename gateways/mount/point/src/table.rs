@@ -47,7 +47,8 @@ impl Mounted {
         &self.device
     }
 
-    /// Whether it belongs to the connection that got this device number. A guard never does, but may get the number after that has ended.
+    /// Whether it belongs to the connection that got this device number. A guard never does, but may get the
+    /// number after that has ended.
     #[doc(hidden)]
     pub fn is_of_connection(&self, device: &str) -> bool {
         self.device == device && !self.is_guard()
@@ -63,7 +64,8 @@ impl Mounted {
         self.user == Some(rustix::process::geteuid().as_raw())
     }
 
-    /// As [`is_dead`](crate::is_dead). `None`: the mount belongs to another user, and the kernel does not say.
+    /// As [`is_dead`](crate::is_dead). `None`: the mount belongs to another user, and the kernel does not
+    /// say.
     pub fn is_dead(&self) -> Option<bool> {
         self.is_of_this_user().then(|| crate::is_dead(&self.mountpoint))
     }
@@ -105,7 +107,8 @@ pub fn split_source(source: &[u8]) -> (Option<&[u8]>, &[u8]) {
     }
 }
 
-/// `36 35 0:51 / /mnt rw,nosuid shared:1 - fuse.eggsfs 127.0.0.1:5000:/ rw,user_id=0`: the fields before the dash vary in number.
+/// `36 35 0:51 / /mnt rw,nosuid shared:1 - fuse.eggsfs 127.0.0.1:5000:/ rw,user_id=0`: the fields before the
+/// dash vary in number.
 fn parse(line: &[u8]) -> Option<Mounted> {
     let fields: Vec<&[u8]> = line.split(|&byte| byte == b' ').collect();
     let dash = fields.iter().position(|field| *field == b"-")?;

@@ -1,7 +1,8 @@
 //! `.eggs/dead`: what was deleted, in the directories where it was.
 //!
-//! Each directory shows the last death of each name that nothing has brought back, and the directories that are still there, so that
-//! deleted names below them can be reached. A directory that was deleted itself has only dead names.
+//! Each directory shows the last death of each name that nothing has brought back, and the directories that
+//! are still there, so that deleted names below them can be reached. A directory that was deleted itself has
+//! only dead names.
 
 use bytes::Bytes;
 use eggs_client::{Client, Entry, ListOptions, Listing};

@@ -1,10 +1,12 @@
-//! Answers about the past, which do not change: pages of directories, files that were opened, and the root at an instant.
+//! Answers about the past, which do not change: pages of directories, files that were opened, and the root at
+//! an instant.
 //!
-//! The kernel keeps names, missing names, attributes, links and contents of the past itself. It cannot keep these.
+//! The kernel keeps names, missing names, attributes, links and contents of the past itself. It cannot keep
+//! these.
 //!
-//! A purge or the end of a grant takes the past away. But no purge takes what a snapshot has. So an answer is used again only while the
-//! registry lists a snapshot that has it, and the user has the same rights. That takes one request every few seconds, and nothing waits
-//! for it.
+//! A purge or the end of a grant takes the past away. But no purge takes what a snapshot has. So an answer is
+//! used again only while the registry lists a snapshot that has it, and the user has the same rights. That
+//! takes one request every few seconds, and nothing waits for it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,13 +22,15 @@ use parking_lot::Mutex;
 
 /// A file that was opened must be held again after this time.
 const KEPT_FOR: Duration = Duration::from_secs(HOLD.as_secs() / 2);
-/// The end of a snapshot or of a grant shows after this time. The snapshots are listed again after half of it.
+/// The end of a snapshot or of a grant shows after this time. The snapshots are listed again after half of
+/// it.
 const SNAPSHOTS_TRUSTED_FOR: Duration = Duration::from_secs(4);
 /// The budgets (MT-12).
 const PAGES_BYTES_MAX: usize = 64 << 20;
 const FILES_BYTES_MAX: usize = 128 << 20;
 const ROOTS_BYTES_MAX: usize = 1 << 20;
-/// About what an entry of a page takes beside its name and extended attributes, and what any other answer does.
+/// About what an entry of a page takes beside its name and extended attributes, and what any other answer
+/// does.
 const ENTRY_BYTES: usize = 320;
 const ANSWER_BYTES: usize = 1024;
 

@@ -24,8 +24,8 @@ impl Mount {
         }
     }
 
-    /// Call this before a file with a writer loses a name. If its link is still queued, the two would become a
-    /// move, and the writer would take the file for removed.
+    /// Call this before a file with a writer loses a name. If its link is still queued, the two would become
+    /// a move, and the writer would take the file for removed.
     pub async fn settle_links(&self, node: Option<NodeId>) {
         let Some(node) = node.filter(|_| self.writable.shared.durable == Durable::AtSync) else { return };
         let may_be_linked = self.names().is_open_with_unseen_link(node);

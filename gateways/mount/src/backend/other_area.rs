@@ -1,7 +1,7 @@
 //! A rename to another area (ADR 0058).
 //!
-//! After `EXDEV`, mv(1) copies a tree without its settings, and removes it. So the mount answers that only if the tree has none. It moves
-//! any other tree itself, as `eggsctl mv` does.
+//! After `EXDEV`, mv(1) copies a tree without its settings, and removes it. So the mount answers that only if
+//! the tree has none. It moves any other tree itself, as `eggsctl mv` does.
 
 use std::time::{Duration, Instant};
 
@@ -17,7 +17,8 @@ use crate::dispatch::Mount;
 const KERNEL_TICKS: Duration = Duration::from_millis(50);
 /// With a longer `--meta-ttl`, a rename does not wait until an entry has expired.
 const EXPIRY_WAIT_MAX: Duration = Duration::from_secs(5);
-/// The kernel sends RELEASE after close(2) has returned. A file counts as open if that does not come within this time.
+/// The kernel sends RELEASE after close(2) has returned. A file counts as open if that does not come within
+/// this time.
 const RELEASE_WAIT_MAX: Duration = Duration::from_secs(2);
 const RELEASE_POLL: Duration = Duration::from_millis(10);
 
@@ -65,8 +66,9 @@ impl Mount {
         }
     }
 
-    /// The kernel gives the new name to the node of the original, and finds the copy only when that entry has expired. A notice takes
-    /// effect after the rename has returned, so the program's next call may overtake it.
+    /// The kernel gives the new name to the node of the original, and finds the copy only when that entry has
+    /// expired. A notice takes effect after the rename has returned, so the program's next call may overtake
+    /// it.
     async fn expire_entry(&self, place: &NameInDir) {
         let believed = self.names().believed();
         let parent = self.names().node_of(place.directory);

@@ -1,7 +1,9 @@
-//! `.eggs/at` and `.eggs/snapshots`: the mounted directory at the instant that a time or the name of a snapshot means.
+//! `.eggs/at` and `.eggs/snapshots`: the mounted directory at the instant that a time or the name of a
+//! snapshot means.
 //!
-//! A snapshot belongs to a mount if it is of the mounted directory, of one above it or of one below it. The mounted directory is the
-//! one that had the mounted path at the snapshot's instant, or else the one that has it now.
+//! A snapshot belongs to a mount if it is of the mounted directory, of one above it or of one below it. The
+//! mounted directory is the one that had the mounted path at the snapshot's instant, or else the one that has
+//! it now.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -101,8 +103,8 @@ pub(crate) async fn snapshot(cluster: &Cluster, name: &[u8]) -> Result<Past, Fai
     named.remove(name).ok_or(Failure::Refused(Errno::NOENT))
 }
 
-/// The names of those `wanted` snapshots that belong to the mount. If snapshots of different instants have the same name, each is
-/// called `NAME@INSTANT`, and the plain name is that of the mounted directory's own.
+/// The names of those `wanted` snapshots that belong to the mount. If snapshots of different instants have
+/// the same name, each is called `NAME@INSTANT`, and the plain name is that of the mounted directory's own.
 pub(crate) async fn list(
     cluster: &Cluster,
     wanted: impl Fn(&Snapshot) -> bool,

@@ -1,4 +1,5 @@
-//! Whether a look-up is that of a rename. The request does not say so, but /proc has the system call in which its thread waits.
+//! Whether a look-up is that of a rename. The request does not say so, but /proc has the system call in which
+//! its thread waits.
 
 use std::fs;
 use std::time::Duration;

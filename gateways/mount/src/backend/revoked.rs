@@ -1,7 +1,8 @@
 //! Access that was taken away stays away in the past (MT-23).
 //!
-//! The kernel checks the permissions that a file had then, so that copies from there keep them. This file adds those of today: of the same
-//! inodes, of the directories that they are in now, and of what has their names. A save makes another inode, so all three are needed.
+//! The kernel checks the permissions that a file had then, so that copies from there keep them. This file
+//! adds those of today: of the same inodes, of the directories that they are in now, and of what has their
+//! names. A save makes another inode, so all three are needed.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -19,7 +20,8 @@ use crate::dispatch::Mount;
 
 const READ: u32 = 0o4;
 const SEARCH: u32 = 0o1;
-/// A `chmod` applies to the past after this time. A walk through a snapshot asks about the same directories for each file.
+/// A `chmod` applies to the past after this time. A walk through a snapshot asks about the same directories
+/// for each file.
 const REMEMBERED_FOR: Duration = Duration::from_secs(1);
 const REMEMBERED_MAX: usize = 4096;
 
@@ -69,7 +71,8 @@ impl Mount {
                 }
             }
             found.retain(|seen| seen.inode.kind() == inode.kind());
-            // If the permissions of then deny it too, the kernel has let the program in by a capability or a group that is not known here.
+            // If the permissions of then deny it too, the kernel has let the program in by a capability or a
+            // group that is not known here.
             if found.iter().any(denies)
                 && !denies(&self.protected(self.cluster.client.at(at).stat_inode(*inode).await?))
             {

@@ -1,6 +1,7 @@
 //! Finds the directory that the mountpoint shows.
 //!
-//! That is the directory at the mounted path. While that path does not exist, the mount follows its last directory.
+//! That is the directory at the mounted path. While that path does not exist, the mount follows its last
+//! directory.
 
 use bytes::Bytes;
 use eggs_client::internal::Internal;
@@ -40,7 +41,8 @@ impl Cluster {
         moved.ok_or(nowhere)
     }
 
-    /// Looks for the mounted directory again if the last one was removed. Otherwise it walks no path, since that would recall holds.
+    /// Looks for the mounted directory again if the last one was removed. Otherwise it walks no path, since
+    /// that would recall holds.
     pub async fn notice_removal(&self) -> Result<(), ClientError> {
         let shown = *self.shown.borrow();
         let is_removed = match shown.directory {

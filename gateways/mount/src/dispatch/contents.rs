@@ -1,7 +1,7 @@
 //! Requests about the contents of open files, and about free space.
 //!
-//! A file that programs of this host write has a task, which knows what was written: it gets every request, also those of programs that
-//! only read the file. The others are read from the cluster (`read`).
+//! A file that programs of this host write has a task, which knows what was written: it gets every request,
+//! also those of programs that only read the file. The others are read from the cluster (`read`).
 
 use std::io;
 use std::sync::Arc;
@@ -110,7 +110,8 @@ impl Mount {
             };
             if let Err(errno) = answer {
                 match path {
-                    // Many programs do not look at what close(2) returns, so people must hear of it whatever the reason.
+                    // Many programs do not look at what close(2) returns, so people must hear of it whatever
+                    // the reason.
                     Some(path) => mount.error_log.note(what, &path, io::Error::from_raw_os_error(errno.0)),
                     None => mount.log_error(what, node, errno),
                 }
@@ -201,7 +202,8 @@ impl Mount {
         });
     }
 
-    /// Whether the cluster has room for `length` bytes of a file, beyond what that has already. True if it does not say.
+    /// Whether the cluster has room for `length` bytes of a file, beyond what that has already. True if it
+    /// does not say.
     async fn may_fit(&self, node: NodeId, offset: u64, length: u64) -> bool {
         const ANSWER_MAX: Duration = Duration::from_secs(2);
         let within_file = self.names().size(node).saturating_sub(offset);

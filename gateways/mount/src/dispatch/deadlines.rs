@@ -1,9 +1,11 @@
-//! Looks after requests that wait for long: those past their deadline are answered with an error, and so are those of programs that
-//! were killed. Also keeps open files from being collected, and tells the service manager that the process answers.
+//! Looks after requests that wait for long: those past their deadline are answered with an error, and so are
+//! those of programs that were killed. Also keeps open files from being collected, and tells the service
+//! manager that the process answers.
 //!
-//! The kernel keeps a killed program until its request is answered, and does not say that it was killed. /proc does: the status of
-//! a thread lists the signals that wait for it. It is read on a thread of its own, since reading of /proc may hang; then killed
-//! programs wait for their deadlines, and nothing else does (MT-11).
+//! The kernel keeps a killed program until its request is answered, and does not say that it was killed.
+//! /proc does: the status of a thread lists the signals that wait for it. It is read on a thread of its own,
+//! since reading of /proc may hang; then killed programs wait for their deadlines, and nothing else does
+//! (MT-11).
 
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Weak};
@@ -57,9 +59,10 @@ pub(crate) async fn enforce_deadlines(mount: Weak<Mount>) {
     }
 }
 
-/// Reports to the service manager as long as the process answers: its tasks run, the locks that all requests need are free, and the threads that
-/// read requests keep up. Requests that wait for the cluster or a disk do not count, because they have deadlines, and another process
-/// would wait as well. The process must not try its own mount (MT-11).
+/// Reports to the service manager as long as the process answers: its tasks run, the locks that all requests
+/// need are free, and the threads that read requests keep up. Requests that wait for the cluster or a disk do
+/// not count, because they have deadlines, and another process would wait as well. The process must not try
+/// its own mount (MT-11).
 pub(crate) async fn report_alive(
     mount: Arc<Mount>,
     connection: Arc<Connection>,

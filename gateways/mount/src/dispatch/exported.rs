@@ -33,7 +33,8 @@ impl Export {
         Export { sightings, inside: Mutex::default() }
     }
 
-    /// Whether a directory is below the root. The anchor of a file with hard links does not say where its names are.
+    /// Whether a directory is below the root. The anchor of a file with hard links does not say where its
+    /// names are.
     pub async fn has(&self, mount: &Mount, directory: InodeId) -> Result<bool, ClientError> {
         let root = mount.names().directory_for_space(NodeId::ROOT);
         let believed = mount.names().believed();

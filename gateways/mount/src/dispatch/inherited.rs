@@ -1,7 +1,9 @@
-//! Directories that the kernel got from a former process of the mount: working directories, and the roots of bind mounts.
+//! Directories that the kernel got from a former process of the mount: working directories, and the roots of
+//! bind mounts.
 //!
-//! The kernel never looks these up again, so the first request about one waits until the cluster has described it. Its name,
-//! and those of the directories above, are searched in their parents: paths for people need them, and so does MT-20.
+//! The kernel never looks these up again, so the first request about one waits until the cluster has
+//! described it. Its name, and those of the directories above, are searched in their parents: paths for
+//! people need them, and so does MT-20.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +19,8 @@ use crate::backend::{found, instant};
 use crate::dispatch::Mount;
 use crate::kernel::Responder;
 
-/// How long a program waits for the names above its directory. Parents may have millions of entries, and it works without them.
+/// How long a program waits for the names above its directory. Parents may have millions of entries, and it
+/// works without them.
 const SEARCHED_FOR: Duration = Duration::from_secs(3);
 
 impl Mount {
@@ -54,7 +57,8 @@ impl Mount {
         Ok(())
     }
 
-    /// Adopts a directory and those above it, from the top. Adopts nothing that was removed or has left the mounted directory.
+    /// Adopts a directory and those above it, from the top. Adopts nothing that was removed or has left the
+    /// mounted directory.
     async fn adopt_in_place(&self, mut here: Metadata) -> Result<(), ClientError> {
         let client = &self.cluster.client;
         let mut lineage = Lineage::of(here.inode);

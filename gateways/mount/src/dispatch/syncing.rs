@@ -1,4 +1,5 @@
-//! What `fsync` waits for with `--durable fsync`, and how programs and people hear of queued changes that the cluster has refused.
+//! What `fsync` waits for with `--durable fsync`, and how programs and people hear of queued changes that the
+//! cluster has refused.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,7 +53,8 @@ impl Mount {
     }
 
     pub fn note_late_failures(&self) {
-        // Locked first, so no fsync succeeds while another thread has taken a failure and not yet recorded it.
+        // Locked first, so no fsync succeeds while another thread has taken a failure and not yet recorded
+        // it.
         let mut late = self.late.lock();
         for LateFailure { directory, name, error, buried_as, buried_in, .. } in
             self.cluster.client.late_failures_unacknowledged()

@@ -1,4 +1,5 @@
-//! Requests of the kernel that wait for something. Whoever takes a request out of here answers it, so each is answered once (MT-9).
+//! Requests of the kernel that wait for something. Whoever takes a request out of here answers it, so each is
+//! answered once (MT-9).
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

@@ -1,7 +1,9 @@
-//! The connection with the kernel, which outlives a mount process as long as its [service manager](crate::process::manager) has the device open.
+//! The connection with the kernel, which outlives a mount process as long as its [service
+//! manager](crate::process::manager) has the device open.
 //!
-//! No process reads requests from that device: each reads from clones of it. When a process dies, the kernel ends the requests that it
-//! had read with ECONNABORTED, and the others wait for the next process (MT-18). None is sent again, since it may have been carried out.
+//! No process reads requests from that device: each reads from clones of it. When a process dies, the kernel
+//! ends the requests that it had read with ECONNABORTED, and the others wait for the next process (MT-18).
+//! None is sent again, since it may have been carried out.
 
 use std::ffi::CString;
 use std::fs::File;
@@ -30,7 +32,8 @@ const REFUSED_MAX: usize = 1 << 16;
 #[derive(Debug)]
 pub(crate) struct Connection {
     device: File,
-    /// In memory: `INCARNATION MINOR FLAGS NUMBER TERMS`, see the other fields. Only the first word ever changes.
+    /// In memory: `INCARNATION MINOR FLAGS NUMBER TERMS`, see the other fields. Only the first word ever
+    /// changes.
     notes: File,
     /// Of the last process that has answered requests.
     pub incarnation: Incarnation,
@@ -122,7 +125,8 @@ impl Connection {
         tracing::warn!(count, "no process serves the mount, so requests are refused");
     }
 
-    /// Mounts a connection that only copies of its mount have kept alive. It takes Linux 5.15, and the right to call mount(2).
+    /// Mounts a connection that only copies of its mount have kept alive. It takes Linux 5.15, and the right
+    /// to call mount(2).
     pub fn mount_again(&self, mountpoint: &Path, options: &Options) -> io::Result<()> {
         let mut flags = MountFlags::NOSUID | MountFlags::NODEV;
         flags.set(MountFlags::RDONLY, options.read_only);

@@ -1,7 +1,8 @@
-//! Stops the threads that read requests, so that later requests wait in the kernel for the next process (ADR 0072).
+//! Stops the threads that read requests, so that later requests wait in the kernel for the next process (ADR
+//! 0072).
 //!
-//! A thread stops only after it has handed a request on, so no request is lost. Idle threads wait inside read(2), and get a request
-//! of their own for that.
+//! A thread stops only after it has handed a request on, so no request is lost. Idle threads wait inside
+//! read(2), and get a request of their own for that.
 
 use std::ffi::CString;
 use std::os::unix::ffi::OsStrExt as _;
@@ -10,7 +11,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use super::session::threads;
 
-/// An extended attribute that no file has. In this namespace, the kernel asks for it without checking permissions first.
+/// An extended attribute that no file has. In this namespace, the kernel asks for it without checking
+/// permissions first.
 pub(super) const WAKE: &str = "system.eggs.wake";
 
 #[derive(Debug, Default)]
@@ -50,8 +52,8 @@ impl Gate {
         }
     }
 
-    /// Sends requests to this process's own mount until one stays unread. The thread that waits for it has no descriptors, so it does
-    /// not keep the process from dying (MT-18).
+    /// Sends requests to this process's own mount until one stays unread. The thread that waits for it has no
+    /// descriptors, so it does not keep the process from dying (MT-18).
     pub fn wake_readers(mountpoint: &Path) {
         let Ok(place) = CString::new(mountpoint.as_os_str().as_bytes()) else { return };
         let count = threads();

@@ -14,15 +14,16 @@ const WANTED: [InitFlags; 12] = [
     InitFlags::FUSE_DO_READDIRPLUS,
     InitFlags::FUSE_READDIRPLUS_AUTO,
     InitFlags::FUSE_PARALLEL_DIROPS,
-    // The mount knows which version the pages are of. Otherwise they would go whenever somebody looks at a file that is being written.
+    // The mount knows which version the pages are of. Otherwise they would go whenever somebody looks at a
+    // file that is being written.
     InitFlags::FUSE_EXPLICIT_INVAL_DATA,
     // Links never say something else: another link is another node.
     InitFlags::FUSE_CACHE_SYMLINKS,
     // Truncation comes with the open that asks for it.
     InitFlags::FUSE_ATOMIC_O_TRUNC,
     InitFlags::FUSE_ASYNC_DIO,
-    // Otherwise each write(2) asks for `security.capability` first. The kernel says when setuid and setgid bits must go, and no more
-    // than that about capabilities: a write removes them.
+    // Otherwise each write(2) asks for `security.capability` first. The kernel says when setuid and setgid
+    // bits must go, and no more than that about capabilities: a write removes them.
     InitFlags::FUSE_HANDLE_KILLPRIV_V2,
     InitFlags::FUSE_ABORT_ERROR,
     // The kernel checks ACLs. The mount applies the umask, because a default ACL takes its place.
@@ -54,8 +55,9 @@ pub(crate) struct Offer {
 }
 
 impl Offer {
-    /// Whether the kernel tells two nodes with one number apart by their generations, as Linux does since 5.14. Otherwise a program with
-    /// an open file of a former process could get pages of another version (MT-19).
+    /// Whether the kernel tells two nodes with one number apart by their generations, as Linux does since
+    /// 5.14. Otherwise a program with an open file of a former process could get pages of another version
+    /// (MT-19).
     pub(super) fn has_generations(self) -> bool {
         self.minor >= 34
     }
@@ -78,7 +80,8 @@ impl Offer {
     }
 }
 
-/// All that cannot change while a connection lasts. A version of this program that numbers nodes or handles otherwise must change it.
+/// All that cannot change while a connection lasts. A version of this program that numbers nodes or handles
+/// otherwise must change it.
 pub(crate) fn terms(cluster: ClusterId, options: &Options, more: MoreOptions) -> String {
     let Options { path, at, read_only, allow_other, no_exec, .. } = options;
     let wanted = wanted(more.locks_across_hosts(options), more).collect::<InitFlags>().bits();

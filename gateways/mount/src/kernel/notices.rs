@@ -1,7 +1,8 @@
 //! What the kernel is told without having asked. It is told on two threads that hold nothing (MT-8).
 //!
-//! No request waits for the thread of names: the kernel takes the lock of a directory for such a notice, and the program that has this
-//! lock may be waiting for an answer of ours. To drop pages, the kernel only waits until they are read or written back.
+//! No request waits for the thread of names: the kernel takes the lock of a directory for such a notice, and
+//! the program that has this lock may be waiting for an answer of ours. To drop pages, the kernel only waits
+//! until they are read or written back.
 
 use std::mem::ManuallyDrop;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -14,7 +15,8 @@ use eggs_mount_core::{NodeId, Notice};
 
 use crate::kernel::{Notifier, Session};
 
-/// When more notices about names wait, others are left out. They save memory, or come a second before the kernel asks by itself.
+/// When more notices about names wait, others are left out. They save memory, or come a second before the
+/// kernel asks by itself.
 const NOTICES_MAX: usize = 1024;
 
 type Job = Box<dyn FnOnce(&Notifier) + Send>;
@@ -24,7 +26,8 @@ type Job = Box<dyn FnOnce(&Notifier) + Send>;
 pub(crate) enum Invalidation {
     /// The kernel looks the name up again at its next use. It needs [`Notices::can_expire_names`].
     Expire { parent: NodeId, name: Bytes },
-    /// The kernel drops the name. That detaches the mounts below it, and working directories there lose their paths.
+    /// The kernel drops the name. That detaches the mounts below it, and working directories there lose their
+    /// paths.
     Forget { parent: NodeId, name: Bytes },
     /// The kernel keeps the names of the node, and drops its attributes.
     Attributes(NodeId),
@@ -103,15 +106,17 @@ impl Notices {
         let _ = tokio::task::spawn_blocking(move || is_done.recv_timeout(patience)).await;
     }
 
-    /// Returns when the kernel has dropped the attributes of a node, and its pages from an offset on. Changed pages are written first.
-    /// Reads, writes, truncations and fsync must not wait for this, because it may wait for them.
+    /// Returns when the kernel has dropped the attributes of a node, and its pages from an offset on. Changed
+    /// pages are written first. Reads, writes, truncations and fsync must not wait for this, because it may
+    /// wait for them.
     pub async fn drop_pages(&self, node: NodeId, from: Option<u64>) {
         let (done, is_done) = channel();
         self.send_pages(node, from, Some(done));
         self.await_end(is_done).await;
     }
 
-    /// Returns when the kernel has had all earlier notices about pages, and knows that a file has at least `size` bytes.
+    /// Returns when the kernel has had all earlier notices about pages, and knows that a file has at least
+    /// `size` bytes.
     pub async fn raise_size(&self, node: NodeId, size: u64) {
         let Some(pages) = self.pages.get() else { return };
         let (done, is_done) = channel();

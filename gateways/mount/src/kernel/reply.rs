@@ -1,4 +1,5 @@
-//! Replies to the kernel, and the metrics of requests. A reply that is dropped is answered EIO, and logged, by `fuser` (MT-9).
+//! Replies to the kernel, and the metrics of requests. A reply that is dropped is answered EIO, and logged,
+//! by `fuser` (MT-9).
 
 use std::ffi::OsStr;
 use std::io::IoSlice;
@@ -26,7 +27,8 @@ use crate::locks::Closing;
 const STAT_BLOCK: u64 = 512;
 /// statfs(2) counts in these.
 const BLOCK: u32 = 4096;
-/// What programs read and write of a file at a time if they ask. Each write is a request. With more, small reads would fetch much in vain.
+/// What programs read and write of a file at a time if they ask. Each write is a request. With more, small
+/// reads would fetch much in vain.
 const FILE_BLOCK: u32 = 128 << 10;
 
 /// The way back to a request of the kernel.
@@ -46,7 +48,8 @@ pub(crate) struct Responder {
 impl Responder {
     /// Answers the request.
     pub fn send(self, mut reply: Result<Reply, Errno>) {
-        // The kubelet calls `stat` before it unmounts a `subPath`. It goes on after EIO, but after ETIMEDOUT the pod cannot be deleted.
+        // The kubelet calls `stat` before it unmounts a `subPath`. It goes on after EIO, but after ETIMEDOUT
+        // the pod cannot be deleted.
         let is_stat = matches!(self.slot, Slot::Attributes(_) | Slot::Statx(_));
         if is_stat && reply.as_ref().err() == Some(&Errno::TIMEDOUT) {
             reply = Err(Errno::IO);

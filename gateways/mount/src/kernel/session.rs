@@ -1,4 +1,5 @@
-//! The time in which this process answers the kernel: from mounting, or from taking over a connection, to the end of the mount.
+//! The time in which this process answers the kernel: from mounting, or from taking over a connection, to the
+//! end of the mount.
 
 use std::ffi::{CString, OsStr};
 use std::fs::File;
@@ -41,7 +42,8 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    /// Mounts, and answers requests from now on. Also returns whether another process can take the connection over.
+    /// Mounts, and answers requests from now on. Also returns whether another process can take the connection
+    /// over.
     ///
     /// # Errors
     /// What mount(2) or `fusermount3` says.
@@ -110,13 +112,15 @@ impl Session {
         Notifier { notifier: self.session.notifier(), connection, channel: self.channel }
     }
 
-    /// Waits for the threads that read requests, if the kernel has let go of the mount. Otherwise they go on until the process ends.
+    /// Waits for the threads that read requests, if the kernel has let go of the mount. Otherwise they go on
+    /// until the process ends.
     pub fn join(self) -> io::Result<()> {
         if self.ended.is_cancelled() { ManuallyDrop::into_inner(self.session).join() } else { Ok(()) }
     }
 }
 
-/// Mounts a new connection, and returns its device. Unlike `fuser`, this does not look into the mountpoint, which may be a dead mount.
+/// Mounts a new connection, and returns its device. Unlike `fuser`, this does not look into the mountpoint,
+/// which may be a dead mount.
 pub(crate) fn mount_device(
     source: &str,
     mountpoint: &Path,
@@ -202,14 +206,17 @@ pub(crate) struct Notifier {
 }
 
 impl Notifier {
-    /// Leaves the calling thread no descriptor but the device itself. A notice may wait for a request that this process has read, and
-    /// in older kernels SIGKILL does not end that wait. If the thread kept the clones open then, the request would never end (MT-18).
+    /// Leaves the calling thread no descriptor but the device itself. A notice may wait for a request that
+    /// this process has read, and in older kernels SIGKILL does not end that wait. If the thread kept the
+    /// clones open then, the request would never end (MT-18).
     ///
     /// # Safety
-    /// The thread must do nothing afterwards but notify the kernel. It must not even log, or drop the notifier.
+    /// The thread must do nothing afterwards but notify the kernel. It must not even log, or drop the
+    /// notifier.
     pub unsafe fn isolate_thread(&self) {
         let close = |first: u32, last: u32| {
-            // SAFETY: the thread gets a table of its own, so others keep their descriptors. The caller uses none that is closed.
+            // SAFETY: the thread gets a table of its own, so others keep their descriptors. The caller uses
+            // none that is closed.
             unsafe { libc::syscall(libc::SYS_close_range, first, last, libc::CLOSE_RANGE_UNSHARE) == 0 }
         };
         let channel = self.channel.cast_unsigned();
@@ -224,15 +231,17 @@ impl Notifier {
         self.notifier.inval_entry(INodeNo(parent.0), OsStr::from_bytes(name))
     }
 
-    /// Makes the kernel look a name up again at its next use. This fails unless the kernel has `FUSE_HAS_EXPIRE_ONLY`.
+    /// Makes the kernel look a name up again at its next use. This fails unless the kernel has
+    /// `FUSE_HAS_EXPIRE_ONLY`.
     pub fn expire(&self, parent: NodeId, name: &[u8]) -> io::Result<()> {
         self.notifier.expire_entry(INodeNo(parent.0), OsStr::from_bytes(name))
     }
 
     /// Makes the size that the kernel has cached at least `size`, and drops the other attributes.
     ///
-    /// Only a notice that stores bytes can do that, and the true last byte could overwrite what a program is changing. So this notice has
-    /// its byte at the null address: the kernel raises the size first, and then fails with `EFAULT` before it changes a page (ADR 0046).
+    /// Only a notice that stores bytes can do that, and the true last byte could overwrite what a program is
+    /// changing. So this notice has its byte at the null address: the kernel raises the size first, and then
+    /// fails with `EFAULT` before it changes a page (ADR 0046).
     pub fn raise_size(&self, node: NodeId, size: u64) -> io::Result<()> {
         if let Some(offset) = size.checked_sub(1) {
             let length = size_of::<StoreNotice>();
@@ -248,7 +257,8 @@ impl Notifier {
                 libc::iovec { iov_base: (&raw mut notice).cast(), iov_len: length },
                 libc::iovec { iov_base: std::ptr::null_mut(), iov_len: 1 },
             ];
-            // SAFETY: the kernel only reads the parts, and checks their addresses. `notifier` keeps the channel open.
+            // SAFETY: the kernel only reads the parts, and checks their addresses. `notifier` keeps the
+            // channel open.
             unsafe { libc::writev(self.channel, parts.as_ptr(), 2) };
         }
         self.drop_pages(node, None)

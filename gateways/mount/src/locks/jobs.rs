@@ -1,4 +1,5 @@
-//! The [`Job`]s of the locks core: requests to a shard, and what open files do when a lock comes, goes, or is lost.
+//! The [`Job`]s of the locks core: requests to a shard, and what open files do when a lock comes, goes, or is
+//! lost.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -36,7 +37,8 @@ impl Mount {
         self.covered(key).last().map_or_else(|| "a closed file".to_owned(), |node| self.path(*node))
     }
 
-    /// A user with grants locks a file by a ticket, which comes with the attributes of a version. Returns whether one was found.
+    /// A user with grants locks a file by a ticket, which comes with the attributes of a version. Returns
+    /// whether one was found.
     async fn fetch_tickets(&self, key: Key) -> Result<bool, Failure> {
         let mut is_found = false;
         for node in self.covered(key) {
@@ -133,7 +135,8 @@ impl Mount {
         nodes
     }
 
-    /// Those of them that may have changes which were made under the lock. Other writers must not be shown half-way (MT-1).
+    /// Those of them that may have changes which were made under the lock. Other writers must not be shown
+    /// half-way (MT-1).
     fn written_under(&self, key: Key) -> Vec<NodeId> {
         let mut nodes = self.covered(key);
         let last = self.locked_file(key).last_handle;
@@ -164,7 +167,8 @@ impl Mount {
         join_all(nodes.into_iter().map(|node| self.refresh(node))).await.into_iter().collect()
     }
 
-    /// If the range was only kept, programs notice nothing unless they have written something that is not published.
+    /// If the range was only kept, programs notice nothing unless they have written something that is not
+    /// published.
     async fn discard(self: &Arc<Self>, key: Key, was_locked: bool) -> Result<(), Errno> {
         for node in if was_locked { self.covered(key) } else { self.written_under(key) } {
             // The fence refuses every publication by now.
@@ -182,8 +186,8 @@ impl Mount {
         Ok(())
     }
 
-    /// Removes a file that a lock covers. A database commits by removing its journal, so a late request must not remove the journal of
-    /// the next holder, and must not be acknowledged.
+    /// Removes a file that a lock covers. A database commits by removing its journal, so a late request must
+    /// not remove the journal of the next holder, and must not be acknowledged.
     pub async fn remove_covered(&self, place: &NameInDir) -> Result<Option<Time>, Failure> {
         let directory = self.cluster.directory(place.directory)?;
         let known = self.names().version_at(place);

@@ -1,6 +1,8 @@
-//! The leases of a mount: one on each shard that has locks of it. Each has a task that hears what other hosts want.
+//! The leases of a mount: one on each shard that has locks of it. Each has a task that hears what other hosts
+//! want.
 //!
-//! A user with several grants has one for each area, so that the revoke of one grant ends no lock in another (AR-4).
+//! A user with several grants has one for each area, so that the revoke of one grant ends no lock in another
+//! (AR-4).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -44,7 +46,8 @@ impl Leases {
 }
 
 impl Mount {
-    /// The lease for a file's locks. `None`: the cluster has no leases yet, or the mount's user may only read.
+    /// The lease for a file's locks. `None`: the cluster has no leases yet, or the mount's user may only
+    /// read.
     pub(super) async fn lease_for(
         self: &Arc<Self>,
         key: Key,

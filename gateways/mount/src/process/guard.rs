@@ -1,5 +1,5 @@
-//! The guard: a dead mount that lies below the real one (ADR 0072). While no process serves the place, programs get `ENOTCONN` there,
-//! and neither see an empty directory nor write to it.
+//! The guard: a dead mount that lies below the real one (ADR 0072). While no process serves the place,
+//! programs get `ENOTCONN` there, and neither see an empty directory nor write to it.
 
 use std::fs::{File, Permissions};
 use std::io;
@@ -61,7 +61,8 @@ pub(crate) fn is_guarded(place: &Path) -> io::Result<bool> {
     Ok(Mounted::at(place)?.is_some_and(|mounted| mounted.is_guard()))
 }
 
-/// A guard ends with the kernel. The mode and the flag protect the directory from the next boot until the next guard.
+/// A guard ends with the kernel. The mode and the flag protect the directory from the next boot until the
+/// next guard.
 fn seal(place: &Path) -> io::Result<()> {
     let directory = File::open(place)?;
     let flags = ioctl_getflags(&directory);

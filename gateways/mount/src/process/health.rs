@@ -1,7 +1,8 @@
-//! What `/healthz` of a mount answers: whether this process serves its mount. The cluster does not count, because a probe that fails
-//! restarts the process, and the next one would wait for the cluster as well.
+//! What `/healthz` of a mount answers: whether this process serves its mount. The cluster does not count,
+//! because a probe that fails restarts the process, and the next one would wait for the cluster as well.
 //!
-//! The check runs when it is asked for, so an idle mount stays idle. It never touches the mount itself (MT-11).
+//! The check runs when it is asked for, so an idle mount stays idle. It never touches the mount itself
+//! (MT-11).
 
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
@@ -12,7 +13,8 @@ use crate::dispatch::Mount;
 use crate::dispatch::deadlines::wait_for_locks;
 use crate::kernel::Connection;
 
-/// How long the kernel's requests may stay unread. A busy host may keep threads from running for some seconds.
+/// How long the kernel's requests may stay unread. A busy host may keep threads from running for some
+/// seconds.
 const UNREAD_MAX: Duration = Duration::from_secs(10);
 
 /// The health of one mount, from [`PendingMount::health`](crate::PendingMount::health).

@@ -1,6 +1,7 @@
 //! Reports the mount to the registry, which lists the mounts of all hosts.
 //!
-//! No request of a program waits for it. A registry of an earlier version refuses, and one that is away hears of the mount when it is back.
+//! No request of a program waits for it. A registry of an earlier version refuses, and one that is away hears
+//! of the mount when it is back.
 
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
@@ -88,7 +89,8 @@ async fn record_warnings(mount: &Mount) {
     std::future::pending::<()>().await;
 }
 
-/// Keeps the state of the login in the mount's record. Never returns. The reports to the registry test the login of an idle mount.
+/// Keeps the state of the login in the mount's record. Never returns. The reports to the registry test the
+/// login of an idle mount.
 async fn record_login(mount: &Mount) {
     if let Some((record, mut changes)) =
         mount.record.get().zip(Internal(&mount.cluster.client).login_rejection())

@@ -1,4 +1,5 @@
-//! A connection in the hands of a process that does not serve it: a supervisor, or a process that keeps a copy for the next supervisor.
+//! A connection in the hands of a process that does not serve it: a supervisor, or a process that keeps a
+//! copy for the next supervisor.
 
 use std::io;
 use std::os::fd::{BorrowedFd, OwnedFd};
@@ -9,7 +10,8 @@ use parking_lot::Mutex;
 
 use crate::kernel::Connection;
 
-/// Holds at most one connection with the kernel. As long as any process holds it, calls of programs wait instead of failing.
+/// Holds at most one connection with the kernel. As long as any process holds it, calls of programs wait
+/// instead of failing.
 #[derive(Debug, Default)]
 pub struct HeldConnection {
     connection: Mutex<Option<Connection>>,
@@ -17,7 +19,8 @@ pub struct HeldConnection {
 }
 
 impl HeldConnection {
-    /// Takes the [descriptors](HeldConnection::descriptors) of another holder, if they are those of the live mount at `mountpoint`.
+    /// Takes the [descriptors](HeldConnection::descriptors) of another holder, if they are those of the live
+    /// mount at `mountpoint`.
     pub fn adopt(&self, descriptors: Vec<OwnedFd>, mountpoint: &Path) {
         let Some(offered) = Connection::of(descriptors).filter(Connection::is_alive) else { return };
         let mut held = self.connection.lock();

@@ -1,8 +1,10 @@
-//! The service manager of a mount process: systemd, or [`keep_running`](crate::keep_running). It holds the connection with the kernel
-//! while one process follows another, and it replaces a process that has stopped reporting.
+//! The service manager of a mount process: systemd, or [`keep_running`](crate::keep_running). It holds the
+//! connection with the kernel while one process follows another, and it replaces a process that has stopped
+//! reporting.
 //!
-//! Both get the messages of sd_notify(3). They differ in how they hand the connection back: systemd as in sd_listen_fds(3), and the
-//! supervisor with its first message on the socket that is the standard input of the mount process.
+//! Both get the messages of sd_notify(3). They differ in how they hand the connection back: systemd as in
+//! sd_listen_fds(3), and the supervisor with its first message on the socket that is the standard input of
+//! the mount process.
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
@@ -24,7 +26,8 @@ pub(crate) const KEEP: &str = "FDSTORE=1\nFDNAME=eggsfs";
 pub(crate) const LET_GO: &str = "FDSTOREREMOVE=1\nFDNAME=eggsfs";
 /// A process reports this many times within the time after which it counts as hung.
 pub(crate) const REPORTS: u32 = 5;
-/// A busy host may keep a process from running for some seconds, and what programs have not closed is lost with it.
+/// A busy host may keep a process from running for some seconds, and what programs have not closed is lost
+/// with it.
 const HUNG_AFTER_MIN: Duration = Duration::from_secs(10);
 /// Those of a connection.
 const DESCRIPTORS_MAX: usize = 2;
@@ -32,7 +35,8 @@ const DESCRIPTORS_MAX: usize = 2;
 const MESSAGE_BYTES_MAX: usize = 2048;
 const FIRST_OF_SYSTEMD: RawFd = 3;
 
-/// How long the supervisor waits for a report. Programs should not wait longer for a hung process than for the cluster.
+/// How long the supervisor waits for a report. Programs should not wait longer for a hung process than for
+/// the cluster.
 pub(crate) fn hung_after(grace: Duration) -> Duration {
     grace.max(HUNG_AFTER_MIN)
 }
@@ -51,12 +55,14 @@ pub struct ServiceManager {
 }
 
 impl ServiceManager {
-    /// Of a process in the foreground. Call it only once, since it takes the descriptors that systemd has passed.
+    /// Of a process in the foreground. Call it only once, since it takes the descriptors that systemd has
+    /// passed.
     pub fn systemd() -> ServiceManager {
         let are_ours = std::env::var_os("LISTEN_PID").is_some();
         let passed = systemd::variable("LISTEN_FDS", "LISTEN_PID").filter(|_| are_ours).unwrap_or(0);
         let kept = (FIRST_OF_SYSTEMD..).zip(0..passed.min(DESCRIPTORS_MAX as u64)).map(|(number, _)| {
-            // SAFETY: systemd has opened these descriptors for this process, and nothing else here takes them.
+            // SAFETY: systemd has opened these descriptors for this process, and nothing else here takes
+            // them.
             let descriptor = unsafe { OwnedFd::from_raw_fd(number) };
             let _ = rustix::io::fcntl_setfd(&descriptor, FdFlags::CLOEXEC);
             descriptor
@@ -87,7 +93,8 @@ impl ServiceManager {
         greeted.unwrap_or(ServiceManager::none())
     }
 
-    /// Of a process that [`keep_mounted`](crate::keep_mounted) has started. It reports often enough for any grace time.
+    /// Of a process that [`keep_mounted`](crate::keep_mounted) has started. It reports often enough for any
+    /// grace time.
     pub fn keeper() -> ServiceManager {
         ServiceManager { keeps_mounted: true, ..ServiceManager::supervisor(Duration::ZERO) }
     }

@@ -1,7 +1,8 @@
 //! Mountpoints: what may be mounted there, and what a dead mount leaves behind.
 //!
-//! Nothing here looks into a mount of ours: the answer would come from its process, which may be dead, stuck, or this one (MT-11). Only
-//! [`Mounted::is_dead`] does, for processes that have no mount themselves, or none any more.
+//! Nothing here looks into a mount of ours: the answer would come from its process, which may be dead, stuck,
+//! or this one (MT-11). Only [`Mounted::is_dead`] does, for processes that have no mount themselves, or none
+//! any more.
 
 use std::fs::DirBuilder;
 use std::io;
@@ -13,8 +14,9 @@ use eggs_mount_point::{Mounted, Unfit, check_directory, full, unmount};
 
 use crate::process::record::Running;
 
-/// The full path of a place to mount at: an empty directory, or a mount whose process has died. That one stays until the next is ready to
-/// take its place, so that programs get errors, and do not write to the directory below it.
+/// The full path of a place to mount at: an empty directory, or a mount whose process has died. That one
+/// stays until the next is ready to take its place, so that programs get errors, and do not write to the
+/// directory below it.
 ///
 /// # Errors
 /// See [`Unfit`].
@@ -33,8 +35,8 @@ pub fn prepare(mountpoint: &Path) -> Result<PathBuf, Unfit> {
     Ok(mountpoint)
 }
 
-/// Removes mounts whose processes have died from a place that was prepared. The next one must follow at once. `was_mounted`:
-/// a former process of the same mount had the place.
+/// Removes mounts whose processes have died from a place that was prepared. The next one must follow at once.
+/// `was_mounted`: a former process of the same mount had the place.
 pub(crate) fn clear(mountpoint: &Path, mut was_mounted: bool) -> Result<(), Unfit> {
     // Several may lie on each other.
     while is_left_behind(mountpoint)? {
@@ -67,8 +69,8 @@ pub(crate) fn is_left_behind(mountpoint: &Path) -> Result<bool, Unfit> {
     }
 }
 
-/// The full path of a place that a mount process writes to. It must not be in a mount of ours, or below the new mountpoint: then the
-/// process would wait for itself (MT-11).
+/// The full path of a place that a mount process writes to. It must not be in a mount of ours, or below the
+/// new mountpoint: then the process would wait for itself (MT-11).
 ///
 /// # Errors
 /// It is there.

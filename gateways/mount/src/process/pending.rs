@@ -1,4 +1,5 @@
-//! Where a mount process begins: at an empty directory, at a dead mount, or with the connection that its service manager has kept.
+//! Where a mount process begins: at an empty directory, at a dead mount, or with the connection that its
+//! service manager has kept.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -23,7 +24,8 @@ use crate::process::record::{Record, STORED};
 /// How often a process that waits for the cluster looks whether its mount is still wanted.
 const LOOKED_EVERY: Duration = Duration::from_millis(200);
 
-/// The place of a mount, until this process answers for it. If it is dropped before, programs that wait there get errors.
+/// The place of a mount, until this process answers for it. If it is dropped before, programs that wait there
+/// get errors.
 #[derive(Debug)]
 pub struct PendingMount {
     mountpoint: PathBuf,
@@ -44,8 +46,8 @@ fn record(mountpoint: &Path, connection: &Connection) -> Option<Record> {
 }
 
 impl PendingMount {
-    /// `stop` is cancelled when the supervisor asks for that. It sends no signal, because that would be the second one if all processes
-    /// of a host get SIGTERM.
+    /// `stop` is cancelled when the supervisor asks for that. It sends no signal, because that would be the
+    /// second one if all processes of a host get SIGTERM.
     ///
     /// # Errors
     /// Nothing can be mounted there.
@@ -100,20 +102,23 @@ impl PendingMount {
         self.former.is_some()
     }
 
-    /// Whether the mount was unmounted after its former process had died. systemd starts a process only if it wants a mount.
+    /// Whether the mount was unmounted after its former process had died. systemd starts a process only if it
+    /// wants a mount.
     fn was_unmounted(&self) -> bool {
         let has_ended = self.former.as_ref().is_some_and(|former| !former.is_alive());
         has_ended && self.manager.is_supervisor() && !is_left_behind(&self.mountpoint).unwrap_or(false)
     }
 
-    /// Returns if the mount is unmounted before this process answers for it. Then there is nothing left to do.
+    /// Returns if the mount is unmounted before this process answers for it. Then there is nothing left to
+    /// do.
     pub async fn unmounted(&self) {
         while !self.was_unmounted() {
             tokio::time::sleep(LOOKED_EVERY).await;
         }
     }
 
-    /// Answers the kernel from now on. `None`: see [`PendingMount::unmounted`]. Waits for the kernel, so this is no call for a thread with tasks.
+    /// Answers the kernel from now on. `None`: see [`PendingMount::unmounted`]. Waits for the kernel, so this
+    /// is no call for a thread with tasks.
     pub(crate) fn begin(mut self, mount: &Arc<Mount>, options: &Options) -> io::Result<Option<Session>> {
         if self.was_unmounted() {
             return Ok(None);

@@ -1,13 +1,17 @@
-//! What each mount process says of itself, for `eggsctl mounts` and `umount`: a file that is locked while the process lives.
+//! What each mount process says of itself, for `eggsctl mounts` and `umount`: a file that is locked while the
+//! process lives.
 //!
-//! So a live process is found without touching its mount: whoever touches a mount waits for its process. That there is no record proves
-//! nothing, since it may have been removed; then the kernel is asked ([`is_dead`](crate::is_dead)).
+//! So a live process is found without touching its mount: whoever touches a mount waits for its process. That
+//! there is no record proves nothing, since it may have been removed; then the kernel is asked
+//! ([`is_dead`](crate::is_dead)).
 //!
-//! The file is named `PID-DEVICE`, since copies of a mount have its device number, but other paths. Beside it is a socket, at which
-//! `umount` asks a process that goes on for such copies, and a file with the mount's warnings.
+//! The file is named `PID-DEVICE`, since copies of a mount have its device number, but other paths. Beside it
+//! is a socket, at which `umount` asks a process that goes on for such copies, and a file with the mount's
+//! warnings.
 //!
-//! The kernel gives a device number to the next mount at once, while the process of the former one may still store files. So a new record
-//! removes the others of its number. It does not reach those of other users, or of containers with their own `/run`.
+//! The kernel gives a device number to the next mount at once, while the process of the former one may still
+//! store files. So a new record removes the others of its number. It does not reach those of other users, or
+//! of containers with their own `/run`.
 
 use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, Read as _, Seek as _, Write as _};
@@ -32,9 +36,11 @@ pub(crate) const STORING: &str = "storing";
 pub(crate) const STORED: &str = "stored";
 /// The extension of the socket.
 const SOCKET: &str = "socket";
-/// That of the warnings. Its lines: whether closers are unknown, the number of unfinished files, and their paths.
+/// That of the warnings. Its lines: whether closers are unknown, the number of unfinished files, and their
+/// paths.
 const WARNINGS: &str = "warnings";
-/// The extension of a file that exists while the cluster rejects the mount's login. It has the cluster's id in one line, and then the problem.
+/// The extension of a file that exists while the cluster rejects the mount's login. It has the cluster's id
+/// in one line, and then the problem.
 const LOGIN: &str = "login";
 
 /// The record of this process. It goes when it is dropped.
@@ -89,8 +95,8 @@ pub enum Progress {
     Lost(String),
 }
 
-/// Where the mounts of this user are noted. That depends on nothing but the user: cron, su and services have other variables than a shell,
-/// and `/run/user` goes with the last login.
+/// Where the mounts of this user are noted. That depends on nothing but the user: cron, su and services have
+/// other variables than a shell, and `/run/user` goes with the last login.
 fn folder() -> io::Result<PathBuf> {
     let user = rustix::process::geteuid();
     if is_root_of("/run") {
@@ -133,8 +139,8 @@ impl Record {
         UnixListener::bind(socket)
     }
 
-    /// Notes how the mount is, if that is news. `end` is empty while the kernel has it, then [`STORING`], and at last [`STORED`] or what is
-    /// not.
+    /// Notes how the mount is, if that is news. `end` is empty while the kernel has it, then [`STORING`], and
+    /// at last [`STORED`] or what is not.
     pub fn note(&self, waiting: usize, errors: u64, last_error: Option<&str>, end: &str) {
         if let Err(error) = self.write(waiting, errors, last_error, end) {
             tracing::debug!(%error, "cannot write the record of the mount");
@@ -241,7 +247,8 @@ impl Running {
         warnings
     }
 
-    /// Describes the problem if the cluster rejects the mount's login. Such a mount cannot report that to the registry.
+    /// Describes the problem if the cluster rejects the mount's login. Such a mount cannot report that to the
+    /// registry.
     pub fn login_rejection(&self) -> Option<LoginRejection> {
         let text = std::fs::read_to_string(self.path.with_extension(LOGIN)).ok()?;
         let (cluster, problem) = text.split_once('\n')?;
@@ -256,8 +263,9 @@ impl Running {
         }
     }
 
-    /// Waits until a process that goes on for copies of its mount has stored the files that programs have closed, and returns
-    /// [`Progress::Stored`] or [`Progress::Lost`]. `None`: it does not go on, or does not say so.
+    /// Waits until a process that goes on for copies of its mount has stored the files that programs have
+    /// closed, and returns [`Progress::Stored`] or [`Progress::Lost`]. `None`: it does not go on, or does not
+    /// say so.
     pub async fn store_closed(&self) -> Option<Progress> {
         let socket = UnixStream::connect(self.path.with_extension(SOCKET)).await.ok()?;
         let mut answer = String::new();

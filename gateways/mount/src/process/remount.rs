@@ -14,8 +14,8 @@ const WORDS: [(&str, &str, MountFlags); 4] = [
     ("nodev", "allow_dev", MountFlags::NODEV),
 ];
 
-/// Applies `ro`, `noexec`, `nosuid`, `nodev` and their opposites. Other options are ignored, since mount(8) repeats all that the mount
-/// has. A mount that was started read-only still refuses changes.
+/// Applies `ro`, `noexec`, `nosuid`, `nodev` and their opposites. Other options are ignored, since mount(8)
+/// repeats all that the mount has. A mount that was started read-only still refuses changes.
 ///
 /// # Errors
 /// No cluster is mounted there, or the kernel refuses.

@@ -1,5 +1,6 @@
-//! A small process that looks after the one that has the mount, as systemd would. It keeps the connection with the kernel, and starts
-//! another process if that one dies or hangs. Also what keeps both alive when memory is short.
+//! A small process that looks after the one that has the mount, as systemd would. It keeps the connection
+//! with the kernel, and starts another process if that one dies or hangs. Also what keeps both alive when
+//! memory is short.
 
 use std::collections::VecDeque;
 use std::io;
@@ -22,10 +23,11 @@ use crate::kernel::Connection;
 use crate::process::held::HeldConnection;
 use crate::process::manager::{self, ALIVE, KEEP, LET_GO, REPORTS, STOPPING, hung_after};
 
-/// The exit code of a mount process that has ended because it was unmounted, or asked to, and has lost something that programs had
-/// written. Another one could not store it either.
+/// The exit code of a mount process that has ended because it was unmounted, or asked to, and has lost
+/// something that programs had written. Another one could not store it either.
 pub const LOST: u8 = 4;
-/// Where a process says how soon the kernel should end it when memory is short, and what a mount process says.
+/// Where a process says how soon the kernel should end it when memory is short, and what a mount process
+/// says.
 const OOM_SCORE: &str = "/proc/self/oom_score_adj";
 const LATE: i32 = -500;
 /// So many processes may begin within [`PERIOD`]. The next one waits.
@@ -36,7 +38,8 @@ const REFUSED_EVERY: Duration = Duration::from_millis(100);
 /// This program, even if its file was removed or replaced.
 const RUNNING: &str = "/proc/self/exe";
 
-/// As [`keep_running`], for a process that calls [`serve`](crate::serve), and does not report to its service manager.
+/// As [`keep_running`], for a process that calls [`serve`](crate::serve), and does not report to its service
+/// manager.
 ///
 /// # Errors
 /// The first process cannot be started.
@@ -48,9 +51,9 @@ pub async fn supervise(
     keep_running(|_| command(), PERIOD, stop, ready).await
 }
 
-/// Runs a mount process until it ends by itself or `stop` is cancelled, and begins another one whenever it ends otherwise, or does not
-/// answer for about the `grace` time. `command` gets the path of the program. `ready` gets what the first process says once it has
-/// mounted; then that closes its standard output.
+/// Runs a mount process until it ends by itself or `stop` is cancelled, and begins another one whenever it
+/// ends otherwise, or does not answer for about the `grace` time. `command` gets the path of the program.
+/// `ready` gets what the first process says once it has mounted; then that closes its standard output.
 ///
 /// # Errors
 /// The first process cannot be started.
@@ -89,8 +92,9 @@ pub async fn keep_running(
     }
 }
 
-/// As [`keep_running`], for processes of `program` that use [`ServiceManager::keeper`](crate::ServiceManager::keeper). When `stop` is
-/// cancelled, the process stores what programs have written, and leaves the mount in place. The first process takes over what is `held`.
+/// As [`keep_running`], for processes of `program` that use
+/// [`ServiceManager::keeper`](crate::ServiceManager::keeper). When `stop` is cancelled, the process stores
+/// what programs have written, and leaves the mount in place. The first process takes over what is `held`.
 /// Returns at once if that one fails before it has served the mount.
 ///
 /// Processes are killed when the thread that has polled this ends, so that two never serve one connection.
@@ -241,10 +245,12 @@ impl<C: Fn(&Path) -> io::Result<std::process::Command>> Supervisor<'_, C> {
     }
 }
 
-/// Lets this process go on when memory is short: the kernel ends others first, and does not make it wait until programs' changes are written
-/// to its own mount. Must come before there are threads, which inherit that. Only root may, and not in every container.
+/// Lets this process go on when memory is short: the kernel ends others first, and does not make it wait
+/// until programs' changes are written to its own mount. Must come before there are threads, which inherit
+/// that. Only root may, and not in every container.
 pub fn stay_alive() {
-    /// With less memory than this, transparent huge pages are turned off. Buffers fill them sparsely, which costs about a third more.
+    /// With less memory than this, transparent huge pages are turned off. Buffers fill them sparsely, which
+    /// costs about a third more.
     const HUGE_PAGES_FROM_BYTES: u64 = 2 << 30;
     if eggs_daemon::memory::of_host() < HUGE_PAGES_FROM_BYTES {
         let _ = rustix::thread::disable_transparent_huge_pages(true);

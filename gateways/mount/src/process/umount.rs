@@ -25,8 +25,8 @@ pub enum UmountError {
     NotStored(String),
 }
 
-/// Unmounts, and waits for the mount's process: for `answer_within` until it notices, and for `store_within` while it stores files.
-/// `lazy`: unmounts even if programs use the mount, and does not wait.
+/// Unmounts, and waits for the mount's process: for `answer_within` until it notices, and for `store_within`
+/// while it stores files. `lazy`: unmounts even if programs use the mount, and does not wait.
 ///
 /// # Errors
 /// See [`UmountError`].

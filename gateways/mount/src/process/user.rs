@@ -1,4 +1,5 @@
-//! The user of this process, who may be root only in a user namespace (`unshare -Urm`), and where its mounts keep their files.
+//! The user of this process, who may be root only in a user namespace (`unshare -Urm`), and where its mounts
+//! keep their files.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
@@ -28,7 +29,8 @@ fn folder(of_root: &str, variable: &str, in_home: &str) -> Option<PathBuf> {
     set(variable).or_else(|| Some(set("HOME")?.join(in_home)))
 }
 
-/// The lines of `uid_map` or `gid_map`: the first id in this namespace, the first one outside, and how many follow.
+/// The lines of `uid_map` or `gid_map`: the first id in this namespace, the first one outside, and how many
+/// follow.
 fn ranges(map: &str) -> Vec<[u32; 3]> {
     let map = std::fs::read_to_string(format!("/proc/self/{map}")).unwrap_or_default();
     let numbers: Vec<u32> = map.split_whitespace().filter_map(|number| number.parse().ok()).collect();
@@ -41,8 +43,8 @@ pub(crate) fn outer_uid() -> u32 {
     ranges("uid_map").into_iter().find(|[inner, ..]| *inner == user).map_or(user, |[_, outer, _]| outer)
 }
 
-/// The only user and the only group of this user namespace, if it has no others. The kernel lets no program there change a file that
-/// has another owner, so these should be shown as the owners of everything.
+/// The only user and the only group of this user namespace, if it has no others. The kernel lets no program
+/// there change a file that has another owner, so these should be shown as the owners of everything.
 pub fn only_owner() -> (Option<u32>, Option<u32>) {
     let only = |map| if let [[id, _, 1]] = ranges(map)[..] { Some(id) } else { None };
     (only("uid_map"), only("gid_map"))

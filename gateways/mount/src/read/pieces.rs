@@ -1,7 +1,8 @@
-//! What was fetched of one version of a file before it was asked for. All its handles share that ([`eggs_mount_core::ahead`]).
+//! What was fetched of one version of a file before it was asked for. All its handles share that
+//! ([`eggs_mount_core::ahead`]).
 //!
-//! All files together have one budget. When it is used up, reads fetch what they need themselves: none waits for memory that another
-//! one has (MT-12).
+//! All files together have one budget. When it is used up, reads fetch what they need themselves: none waits
+//! for memory that another one has (MT-12).
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -19,7 +20,8 @@ use tokio::task::AbortHandle;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::Instrument as _;
 
-/// The budget for the pieces of all files together, which shrinks with the memory. On a wide cluster, it grows to what one reader needs.
+/// The budget for the pieces of all files together, which shrinks with the memory. On a wide cluster, it
+/// grows to what one reader needs.
 const BUDGET_BYTES_MIN: usize = 256 << 20;
 /// What was fetched for a program that has stopped reading is dropped after this time.
 const UNREAD_FOR: Duration = Duration::from_secs(5);
@@ -88,7 +90,8 @@ impl Piece {
 }
 
 impl Pieces {
-    /// Fetches what will be asked for soon, and returns the pieces that the range is in, if all are there or on their way.
+    /// Fetches what will be asked for soon, and returns the pieces that the range is in, if all are there or
+    /// on their way.
     pub fn read(
         &mut self,
         reader: &FileReader,
@@ -118,7 +121,8 @@ impl Pieces {
         Some(pieces)
     }
 
-    /// A sequence whose share has shrunk will still get to its pieces, so unread ones that follow a kept one stay too.
+    /// A sequence whose share has shrunk will still get to its pieces, so unread ones that follow a kept one
+    /// stay too.
     fn drop_unwanted(&mut self) {
         let mut kept_until = None;
         self.fetched.retain(|_, piece| {
@@ -165,7 +169,8 @@ impl Pieces {
         }
     }
 
-    /// Whether its programs have stopped reading. On a full link, one read can wait for longer than that takes.
+    /// Whether its programs have stopped reading. On a full link, one read can wait for longer than that
+    /// takes.
     pub fn is_unread(&mut self, now: Instant) -> bool {
         if self.fetched.values().any(Piece::is_awaited) {
             self.used_at = Some(now);

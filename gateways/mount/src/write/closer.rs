@@ -1,13 +1,14 @@
 //! What a process that closes a file is doing, as /proc says (MT-11).
 //!
-//! While a close waits for its answer, the thread that closes is still there. `statm` is read first, and `stat` only if that says that
-//! the process is exiting: some kernels let a reader of `stat` wait for a process in `exec`, which waits for our answer to its close.
-//! Then the program, the mount and every `ps` of the host hang for good. `cmdline`, `maps` and `exe` are never read. `statm`, `status` and
-//! `fdinfo` can be: the kernel takes only spinlocks for them, which no close holds.
+//! While a close waits for its answer, the thread that closes is still there. `statm` is read first, and
+//! `stat` only if that says that the process is exiting: some kernels let a reader of `stat` wait for a
+//! process in `exec`, which waits for our answer to its close. Then the program, the mount and every `ps` of
+//! the host hang for good. `cmdline`, `maps` and `exe` are never read. `statm`, `status` and `fdinfo` can be:
+//! the kernel takes only spinlocks for them, which no close holds.
 //!
-//! The task that asks reads `statm` itself, which answers most closes. Everything else is read on threads of its own, and no close waits for
-//! them longer than a second. If nothing is found out, the answer is [`Closer::Unknown`]. If that is because /proc hides the process, the
-//! mount's warnings say so.
+//! The task that asks reads `statm` itself, which answers most closes. Everything else is read on threads of
+//! its own, and no close waits for them longer than a second. If nothing is found out, the answer is
+//! [`Closer::Unknown`]. If that is because /proc hides the process, the mount's warnings say so.
 
 use std::io::Read as _;
 use std::path::Path;
@@ -26,11 +27,13 @@ use tokio::time::timeout;
 use crate::backend::revoked::Reader;
 
 const PROC: &str = "/proc";
-/// A close waits for /proc this long at most. That takes microseconds, but a busy host may need much longer to run a thread.
+/// A close waits for /proc this long at most. That takes microseconds, but a busy host may need much longer
+/// to run a thread.
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// Threads that may look, or hang in /proc. When all hang, nothing is found out any more.
 const THREADS_MAX: usize = 16;
-/// Descriptors of a process that are looked at, each in some 10 µs. A process with more is not a shell, so each of its closes publishes.
+/// Descriptors of a process that are looked at, each in some 10 µs. A process with more is not a shell, so
+/// each of its closes publishes.
 const DESCRIPTORS_MAX: usize = 1024;
 /// `statm` has seven numbers.
 const STATM_BYTES_MAX: usize = 256;
@@ -63,7 +66,8 @@ pub(crate) struct Closers {
     idle: Arc<Mutex<Vec<mpsc::Sender<Job>>>>,
     /// Those that are idle or not yet begun.
     threads: Arc<Semaphore>,
-    /// /proc numbers processes as the kernel does in its requests. It does not if it was mounted for another pid namespace.
+    /// /proc numbers processes as the kernel does in its requests. It does not if it was mounted for another
+    /// pid namespace.
     is_proc_ours: bool,
     warnings: watch::Sender<MountWarnings>,
 }
@@ -122,8 +126,9 @@ impl Closers {
         status.and_then(|status| groups(&String::from_utf8_lossy(&status))).unwrap_or(Groups::Unknown)
     }
 
-    /// As [`Closers::look`], for a living process whose close was answered. If it has ended since, or begun with `exec`, its other
-    /// descriptors are not known. Then it counts as having one: if it had none, the handle is released now.
+    /// As [`Closers::look`], for a living process whose close was answered. If it has ended since, or begun
+    /// with `exec`, its other descriptors are not known. Then it counts as having one: if it had none, the
+    /// handle is released now.
     pub async fn look_back(&self, question: CloseQuery) -> Closer {
         match timeout(TIMEOUT, self.ask(question)).await {
             Ok(Some(Ok(closer @ Closer::Living { .. }))) => closer,
@@ -232,7 +237,8 @@ fn signal(process: &Path) -> io::Result<u8> {
     fs::read_dir(process.join("fdinfo"))?;
     let stat = fs::read(process.join("stat"))?;
     let stat = String::from_utf8_lossy(&stat);
-    // The second field is a name in brackets, which may have spaces and brackets itself. The exit code is field 52.
+    // The second field is a name in brackets, which may have spaces and brackets itself. The exit code is
+    // field 52.
     let fields = stat.rsplit_once(')').map_or("", |(_, fields)| fields);
     let code: u32 = fields.split_whitespace().nth(52 - 3).and_then(|code| code.parse().ok()).unwrap_or(0);
     Ok((code & 0x7f) as u8)

@@ -1,5 +1,5 @@
-//! `copy_file_range`: the draft of the target refers to what the cluster has of the source, and its publication borrows that. Only
-//! changes of the source that wait on this host are copied.
+//! `copy_file_range`: the draft of the target refers to what the cluster has of the source, and its
+//! publication borrows that. Only changes of the source that wait on this host are copied.
 //!
 //! `EOPNOTSUPP` makes the kernel read and write the bytes itself.
 
@@ -19,8 +19,8 @@ use crate::write::sources::{Sources, StoredVersion};
 const BORROWED_BYTES_MIN: u64 = 64 << 10;
 
 impl Mount {
-    /// Copies a range of an open file to `offset` of the target. Returns how many bytes were copied, which are fewer at the end of the
-    /// source or after an error.
+    /// Copies a range of an open file to `offset` of the target. Returns how many bytes were copied, which
+    /// are fewer at the end of the source or after an error.
     pub async fn copy(
         &self,
         (from, range): ((NodeId, HandleId), Range<u64>),

@@ -1,14 +1,18 @@
-//! A file that is open for writing. One task owns its core ([`eggs_mount_core::file::FileCore`]), keeps what programs write, and publishes
-//! it.
+//! A file that is open for writing. One task owns its core ([`eggs_mount_core::file::FileCore`]), keeps what
+//! programs write, and publishes it.
 //!
-//! [`WritableFile::begin`] starts the task for a file that has a version: a file that was made just now has a placeholder, so that of
-//! two programs that make it with `O_EXCL` one loses. As long as there is a [`WritableFile`], every request about the contents of the
-//! file goes through it, also those of programs that only read. When the last clone is dropped, the task publishes what is left and ends.
+//! [`WritableFile::begin`] starts the task for a file that has a version: a file that was made just now has a
+//! placeholder, so that of two programs that make it with `O_EXCL` one loses. As long as there is a
+//! [`WritableFile`], every request about the contents of the file goes through it, also those of programs
+//! that only read. When the last clone is dropped, the task publishes what is left and ends.
 //!
-//! - Changes of attributes go through [`WritableFile::set_attributes`], so that the next version has them too.
-//! - A rename or removal of the name goes between [`WritableFile::pause`] and [`Pause::renamed`] or [`Pause::removed`]. A rename is
-//!   preceded by [`WritableFile::sync`], since it says that the file is ready.
-//! - The names core gets size and attributes as programs see them, before the request is answered that has changed them.
+//! - Changes of attributes go through [`WritableFile::set_attributes`], so that the next version has them
+//!   too.
+//! - A rename or removal of the name goes between [`WritableFile::pause`] and [`Pause::renamed`] or
+//!   [`Pause::removed`]. A rename is preceded by [`WritableFile::sync`], since it says that the file is
+//!   ready.
+//! - The names core gets size and attributes as programs see them, before the request is answered that has
+//!   changed them.
 //!
 //! A version borrows what has not changed. Where the policy `share` is off, it copies that.
 
@@ -150,7 +154,8 @@ impl WritableFile {
         answered.await.unwrap_or(Err(Errno::IO))
     }
 
-    /// Waits for the answer as long as something moves. After that the task goes on, and sees that nobody waits any more.
+    /// Waits for the answer as long as something moves. After that the task goes on, and sees that nobody
+    /// waits any more.
     async fn ask<T>(&self, request: impl FnOnce(ReplyTo<T>) -> Command) -> Result<T, Errno> {
         let asking = self.ask_patiently(request);
         tokio::pin!(asking);
@@ -217,8 +222,8 @@ impl WritableFile {
         }
     }
 
-    /// close(2) by a thread of one of the descriptors of a handle. Answered when what it wrote is published, unless a later close will
-    /// do that.
+    /// close(2) by a thread of one of the descriptors of a handle. Answered when what it wrote is published,
+    /// unless a later close will do that.
     pub async fn close(&self, handle: HandleId, thread: u32) -> Result<(), Errno> {
         self.ask(|answer| Command::Close { handle, thread, answer }).await
     }
@@ -233,8 +238,8 @@ impl WritableFile {
         self.ask(|answer| Command::GiveName { place, answer }).await
     }
 
-    /// The last descriptor of a handle is gone. Answered when what it has left is published, or was given up. No program waits for that,
-    /// so it may take as long as the cluster is away.
+    /// The last descriptor of a handle is gone. Answered when what it has left is published, or was given up.
+    /// No program waits for that, so it may take as long as the cluster is away.
     pub async fn release(&self, handle: HandleId) -> Result<(), Errno> {
         let asking = self.ask_patiently(|answer| Command::Release { handle, answer });
         tokio::pin!(asking);
@@ -256,7 +261,8 @@ impl WritableFile {
         self.ask(|answer| Command::SetAttributes { changes: Box::new(changes), answer }).await
     }
 
-    /// Another mount has published a version over `from`. If nothing is changed here, the file moves on to it.
+    /// Another mount has published a version over `from`. If nothing is changed here, the file moves on to
+    /// it.
     pub async fn follow(&self, from: InodeId, to: InodeInfo) -> Result<Option<Hidden>, Errno> {
         self.ask(|answer| Command::Follow { from, to: Box::new(to), answer }).await
     }
@@ -276,12 +282,14 @@ impl WritableFile {
         self.ask(|answer| Command::IsBeingWritten { answer }).await
     }
 
-    /// No publication begins with the changes that were made so far. Answered when the one under way has ended.
+    /// No publication begins with the changes that were made so far. Answered when the one under way has
+    /// ended.
     pub async fn lock_lost(&self) -> Result<(), Errno> {
         self.ask_patiently(|answer| Command::LockLost { answer }).await
     }
 
-    /// Waits until no version is on its way to the name, and keeps others from it until the answer is dropped.
+    /// Waits until no version is on its way to the name, and keeps others from it until the answer is
+    /// dropped.
     pub async fn pause(&self) -> Result<Pause, Errno> {
         let (sender, change) = oneshot::channel();
         self.ask(|answer| Command::Pause { change, answer }).await?;
@@ -289,7 +297,8 @@ impl WritableFile {
     }
 }
 
-/// The file reads a newer version. The names core is not told while this lives, unless a program changes the file.
+/// The file reads a newer version. The names core is not told while this lives, unless a program changes the
+/// file.
 #[derive(Debug)]
 pub(crate) struct Hidden {
     pub(super) _until_dropped: oneshot::Sender<()>,

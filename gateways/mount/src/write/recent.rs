@@ -1,4 +1,5 @@
-//! Keeps the chunks of versions in which programs read page after page while they write the file. Each read would fetch a whole cell.
+//! Keeps the chunks of versions in which programs read page after page while they write the file. Each read
+//! would fetch a whole cell.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -12,7 +13,8 @@ use parking_lot::Mutex;
 const CHUNK_BYTES: u64 = 256 << 10;
 /// Of all files together (MT-12).
 const CHUNKS_MAX: usize = 128;
-/// This read of a chunk fetches all of it. Earlier ones fetch only what they need, which is less if the file has many pieces.
+/// This read of a chunk fetches all of it. Earlier ones fetch only what they need, which is less if the file
+/// has many pieces.
 const KEPT_FROM_READ: u32 = 3;
 
 #[derive(Debug)]

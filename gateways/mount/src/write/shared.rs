@@ -1,4 +1,5 @@
-//! What all files have in common that are open for writing: where their bytes wait, and how much of them is in memory at a time.
+//! What all files have in common that are open for writing: where their bytes wait, and how much of them is
+//! in memory at a time.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -31,16 +32,18 @@ use crate::write::staging::Staging;
 
 /// Longer files are sent to the cluster while they are written.
 const STREAM_AFTER: u64 = 16 << 20;
-/// Files that are sent to the cluster while they are written. Each has up to two spans with their parity in memory, 192 MiB by default.
+/// Files that are sent to the cluster while they are written. Each has up to two spans with their parity in
+/// memory, 192 MiB by default.
 const STREAMS_MIN: u64 = 2;
 const STREAMS_MAX: u64 = 16;
-/// Within these bounds, there is a stream for each such part of the host's memory, or of the staging size if that is less.
+/// Within these bounds, there is a stream for each such part of the host's memory, or of the staging size if
+/// that is less.
 const BYTES_PER_STREAM: u64 = 2 << 30;
-/// Files that are published when they are closed share this many MiB of contents in memory, which is two spans of the default length. The
-/// budget shrinks with the memory. A longer file takes all of it.
+/// Files that are published when they are closed share this many MiB of contents in memory, which is two
+/// spans of the default length. The budget shrinks with the memory. A longer file takes all of it.
 const UPLOADS_MIB: usize = 128;
-/// One writer may use this fraction of the memory, and writes shorter spans if it would need more. So two streams and the publications
-/// leave over half of the memory to everything else.
+/// One writer may use this fraction of the memory, and writes shorter spans if it would need more. So two
+/// streams and the publications leave over half of the memory to everything else.
 const WRITER_SHARE: u64 = 8;
 /// Spans do not get shorter than this, because each one costs a request and a block on every disk.
 const SPAN_BYTES_MIN: u64 = 4 << 20;
@@ -80,7 +83,8 @@ pub(crate) struct Shared {
     /// Rises while bytes of any file are on their way to the cluster.
     pub moved: Arc<AtomicU64>,
     pub tasks: TaskTracker,
-    /// Files with changes that are neither published nor can be undeleted. Only once the mount ends: no program hears of them any more.
+    /// Files with changes that are neither published nor can be undeleted. Only once the mount ends: no
+    /// program hears of them any more.
     lost: Mutex<Option<Vec<NameInDir>>>,
     /// What `eggsctl mounts` shows.
     pub warnings: watch::Sender<MountWarnings>,
@@ -208,8 +212,9 @@ impl Shared {
     /// Waits until the cluster can publish files on a condition.
     ///
     /// # Errors
-    /// `ACCESS`: the login of this mount may only read. Otherwise only close would fail, and many programs do not look at its result.
-    /// `ROFS`: the mount is read-only, or the cluster cannot, because a host runs an earlier version.
+    /// `ACCESS`: the login of this mount may only read. Otherwise only close would fail, and many programs do
+    /// not look at its result. `ROFS`: the mount is read-only, or the cluster cannot, because a host runs an
+    /// earlier version.
     pub async fn wait_for_cluster(&self) -> Result<(), Errno> {
         if self.is_read_only {
             return Err(Errno::ROFS);
@@ -234,8 +239,8 @@ impl Shared {
         self.part(&self.uploads, wanted, moved).await
     }
 
-    /// Returns the longest spans that a writer in `directory` has the memory for. They are longer than that only if shorter ones would
-    /// get another redundancy or storage class.
+    /// Returns the longest spans that a writer in `directory` has the memory for. They are longer than that
+    /// only if shorter ones would get another redundancy or storage class.
     pub fn span_bytes_max(&self, directory: &Directory) -> u64 {
         let mut span_bytes = directory.span_bytes_max();
         while span_bytes / 2 >= SPAN_BYTES_MIN
@@ -273,7 +278,8 @@ impl Shared {
         }
     }
 
-    /// When a version was changed last, as `stat` will say from now on. Programs such as tar compare that to the nanosecond.
+    /// When a version was changed last, as `stat` will say from now on. Programs such as tar compare that to
+    /// the nanosecond.
     pub async fn changed_at(&self, version: InodeId) -> Time {
         self.client.stat_inode(version).await.map_or_else(|_| self.client.now(), |found| found.changed_at)
     }
@@ -283,7 +289,8 @@ impl Shared {
         self.client.directory_with(inode, self.policies(inode).await?, format!("inode {inode}"))
     }
 
-    /// The same, for changes that need the policies only for their quotas. `None`: the cluster does not answer, or it is gone.
+    /// The same, for changes that need the policies only for their quotas. `None`: the cluster does not
+    /// answer, or it is gone.
     pub async fn with_quotas(&self, inode: InodeId) -> Option<Directory> {
         let policies = timeout(QUOTAS_TIMEOUT.min(self.grace / 4), self.policies(inode)).await.ok()?.ok()?;
         self.client.directory_with(inode, policies, "").ok()
@@ -335,7 +342,8 @@ impl Shared {
         Ok(lineage.policies)
     }
 
-    /// Notes the policies of a directory that was looked up anyway. That saves requests, and new quotas are known sooner.
+    /// Notes the policies of a directory that was looked up anyway. That saves requests, and new quotas are
+    /// known sooner.
     pub fn learn_of(&self, metadata: &Metadata) {
         if let (Some(own), Some(parent)) = (&metadata.policies, metadata.parent) {
             self.learn(metadata.inode, own.clone(), parent);

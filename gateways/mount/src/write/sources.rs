@@ -1,4 +1,5 @@
-//! Reads a file that is open for writing. Its bytes are in stages on this host and in versions in the cluster.
+//! Reads a file that is open for writing. Its bytes are in stages on this host and in versions in the
+//! cluster.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -35,7 +36,8 @@ pub(crate) struct StoredVersion {
     temporary: Option<Temporary>,
 }
 
-/// A deleted file stands in for a parked one while a host runs 0.3.0 or earlier. It is purged when it is not needed any more.
+/// A deleted file stands in for a parked one while a host runs 0.3.0 or earlier. It is purged when it is not
+/// needed any more.
 #[derive(Debug)]
 struct Temporary {
     death: Death,
@@ -133,7 +135,8 @@ impl Sources {
         Sources { base: Arc::new(base), stages: BTreeMap::new(), versions: BTreeMap::new() }
     }
 
-    /// Keeps these versions and `more` from being collected for the next hour. They may have lost their names.
+    /// Keeps these versions and `more` from being collected for the next hour. They may have lost their
+    /// names.
     pub async fn hold(self, more: Vec<InodeId>) {
         let others = self.versions.values().map(|version| version.inode);
         let versions: Vec<InodeId> = others.chain(more).chain([self.base.inode]).collect();

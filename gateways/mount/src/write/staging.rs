@@ -1,7 +1,8 @@
 //! Keeps written bytes on this host until they are published.
 //!
-//! What programs have written and no published version has is in a [`Stage`]: in memory while there is room, then in a sparse file of
-//! this host's disk. All stages of a mount share one budget for each (MT-12). A write beyond it is refused with ENOSPC.
+//! What programs have written and no published version has is in a [`Stage`]: in memory while there is room,
+//! then in a sparse file of this host's disk. All stages of a mount share one budget for each (MT-12). A
+//! write beyond it is refused with ENOSPC.
 //!
 //! If the `disk` fails, all later writes of the stage go to its `overflow`, which covers the earlier ones.
 
@@ -98,7 +99,8 @@ pub(crate) async fn blocking<T: Send + 'static>(
 }
 
 impl Staging {
-    /// Stages with `limit` bytes on disk, in a directory that is made when it is needed. It must not be in a mount of ours (MT-11).
+    /// Stages with `limit` bytes on disk, in a directory that is made when it is needed. It must not be in a
+    /// mount of ours (MT-11).
     pub fn new(directory: PathBuf, limit: u64, grace: Duration) -> Arc<Staging> {
         let [on_disk, in_memory, in_chunks, files] = [const { AtomicU64::new(0) }; 4];
         let memory_limit = LONG_BYTES_TOTAL.min(limit.min(of_host()) / LONG_SHARE);

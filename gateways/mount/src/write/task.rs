@@ -1,4 +1,5 @@
-//! The task that owns the core of a file: takes requests one after the other, and carries out what the core says.
+//! The task that owns the core of a file: takes requests one after the other, and carries out what the core
+//! says.
 
 mod attributes;
 mod background_publish;
@@ -43,9 +44,11 @@ use crate::write::closer::CloseQuery;
 use crate::write::shared::{Activity, Shared};
 use crate::write::sources::{Sources, StoredVersion};
 
-/// A killed program waits this long for its publication, so that what runs after it finds the file. Then that goes on without it.
+/// A killed program waits this long for its publication, so that what runs after it finds the file. Then that
+/// goes on without it.
 const KILLED_WAITS: Duration = Duration::from_secs(2);
-/// A file that is open for longer looks for changes of its attributes by other hosts. That costs each publication a read.
+/// A file that is open for longer looks for changes of its attributes by other hosts. That costs each
+/// publication a read.
 const ATTRIBUTES_TRUSTED: Duration = Duration::from_secs(1);
 
 /// Now, by the clock of this host: programs compare it with that.
@@ -400,7 +403,8 @@ impl Task {
         self.sources.base = Arc::new(base);
     }
 
-    /// Tells the core which requests were answered with an error while they waited here ([`super::file::WritableFile`]).
+    /// Tells the core which requests were answered with an error while they waited here
+    /// ([`super::file::WritableFile`]).
     async fn note_gone(&mut self) {
         let gone = self.answers.iter().filter(|(_, answer)| answer.is_closed());
         let gone: Vec<RequestId> = gone.map(|(&request, _)| request).collect();
@@ -426,7 +430,8 @@ impl Task {
         }
     }
 
-    /// Asks the core, and first settles the stream if that is needed. `None`: the question must wait for the publication.
+    /// Asks the core, and first settles the stream if that is needed. `None`: the question must wait for the
+    /// publication.
     async fn try_ask<T>(
         &mut self,
         question: impl Fn(&FileCore) -> Result<T, Unready>,
@@ -484,7 +489,8 @@ impl Task {
                 let opener = opener.map_or(0, |opener| opener.thread);
                 let question = CloseQuery { thread, opener, file: self.node.0, look };
                 Some(if !self.core.is_changed() && closers.lives(thread) {
-                    // There is nothing to publish. What is found out tells only later closes apart, so this one does not wait for it.
+                    // There is nothing to publish. What is found out tells only later closes apart, so this
+                    // one does not wait for it.
                     reply(std::mem::replace(&mut answer, oneshot::channel().0), Ok(()));
                     closers.look_back(question).await
                 } else {

@@ -1,4 +1,5 @@
-//! Makes versions of what programs have written. It runs beside the task that owns the file, and tells it how it has ended.
+//! Makes versions of what programs have written. It runs beside the task that owns the file, and tells it how
+//! it has ended.
 
 mod unfinished;
 
@@ -90,7 +91,8 @@ pub(super) struct Upload {
     /// Where a file with hard links is published. Its `place` is one of its names, which may be gone.
     pub anchored: Option<NameInDir>,
     pub given: VersionAttributes,
-    /// The version takes mode, owner and extended attributes of the one that it replaces, which another host may have changed.
+    /// The version takes mode, owner and extended attributes of the one that it replaces, which another host
+    /// may have changed.
     pub inherits: bool,
     pub sources: Sources,
     pub moved: Activity,
@@ -104,7 +106,8 @@ pub(super) struct UploadOutcome {
     pub published_at: Option<Time>,
     /// The stream, if it can be used again.
     pub stream: Option<Stream>,
-    /// The new version, if it has borrowed and is not kept. It knows from where, which saves the next one requests.
+    /// The new version, if it has borrowed and is not kept. It knows from where, which saves the next one
+    /// requests.
     pub reader: Option<FileReader>,
     /// The attributes of the new version, if it has inherited them.
     pub inherited: Option<VersionAttributes>,
@@ -121,7 +124,8 @@ impl Upload {
         String::from_utf8_lossy(&self.place.name)
     }
 
-    /// Where the version is published, with the policies of the name by which the file was opened, and the strongest layout of all its names.
+    /// Where the version is published, with the policies of the name by which the file was opened, and the
+    /// strongest layout of all its names.
     async fn destination(&self) -> Result<(Directory, &Bytes), ClientError> {
         let named = self.shared.without_quotas(self.place.directory).await;
         let Some(anchored) = &self.anchored else { return Ok((named?, &self.place.name)) };
@@ -275,7 +279,8 @@ impl Upload {
         }
     }
 
-    /// Gives a file that was written the name, if that leads to `expected`. It fails if some of what was written is lost.
+    /// Gives a file that was written the name, if that leads to `expected`. It fails if some of what was
+    /// written is lost.
     async fn link(
         &self,
         written: &mut Stream,
@@ -394,7 +399,8 @@ impl Upload {
             return match found.await {
                 Ok(found) => {
                     let version = Version { inode: found.inode, size: found.metadata.size };
-                    // An anchor on another shard means that the file was moved away, and is out of this writer's reach.
+                    // An anchor on another shard means that the file was moved away, and is out of this
+                    // writer's reach.
                     let shard = self.anchored.as_ref().unwrap_or(&self.place).directory.shard();
                     let is_here = found.metadata.anchor().is_none_or(|anchor| anchor.shard() == shard);
                     let is_same_file = is_here

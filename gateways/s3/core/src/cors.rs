@@ -1,7 +1,7 @@
 //! Which web pages of other origins may use the gateway (CORS).
 //!
-//! A preflight is not signed, and the directory of a bucket depends on the access key. So the gateway's list of
-//! origins answers preflights, and the rules of a bucket narrow that list for the real requests.
+//! A preflight is not signed, and the directory of a bucket depends on the access key. So the gateway's list
+//! of origins answers preflights, and the rules of a bucket narrow that list for the real requests.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

@@ -1,7 +1,8 @@
 //! Uploads by HTML form: what the fields of a form mean.
 //!
-//! `s3s` 0.14.1 never sees a form. It would hold the file in memory, end a form of SigV4 after 15 minutes whatever
-//! its policy says, take a policy without a bucket for all buckets, and ignore `acl`, `tagging` and `${filename}`.
+//! `s3s` 0.14.1 never sees a form. It would hold the file in memory, end a form of SigV4 after 15 minutes
+//! whatever its policy says, take a policy without a bucket for all buckets, and ignore `acl`, `tagging` and
+//! `${filename}`.
 
 mod multipart;
 mod policy;

@@ -15,16 +15,17 @@ const MAY_BE_UNSIGNED: [&str; 2] = ["x-amz-content-sha256", "x-amz-user-agent"];
 /// The parameters of a presigned URL, in lower case.
 const PRESIGNING: &str = "x-amz-algorithm x-amz-credential x-amz-date x-amz-expires x-amz-signedheaders x-amz-signature x-amz-content-sha256";
 
-/// The checksums of no bytes. The SDK for JavaScript signs one into every URL for an upload, whose body it has
-/// not seen.
+/// The checksums of no bytes. The SDK for JavaScript signs one into every URL for an upload, whose body it
+/// has not seen.
 const EMPTY_SUMS: &str = "x-amz-checksum-crc32=AAAAAA== x-amz-checksum-crc32c=AAAAAA== \
     x-amz-checksum-crc64nvme=AAAAAAAAAAA= x-amz-checksum-sha1=2jmj7l5rSw0yVb/vlWAYkK/YBwk= \
     x-amz-checksum-sha256=47DEQpj8HBSa+/TImW+5JCeuQeRkm5NMpJWZG3hSuFU=";
 
-/// Headers that no operation may ignore. In all these lists, a name that ends in `*` is a prefix, and `=` gives
-/// the only value that is meant.
+/// Headers that no operation may ignore. In all these lists, a name that ends in `*` is a prefix, and `=`
+/// gives the only value that is meant.
 const PROMISES: &str = "x-amz-server-side-encryption* x-amz-expected-bucket-owner x-amz-security-token";
-/// Headers that a change may not ignore. Caches add conditions to any read, and may always get the whole answer.
+/// Headers that a change may not ignore. Caches add conditions to any read, and may always get the whole
+/// answer.
 const PROMISES_OF_CHANGES: &str = "if-match if-none-match if-unmodified-since content-range x-amz-if-* \
     x-amz-acl x-amz-grant-* x-amz-object-ownership x-amz-object-lock-* x-amz-bucket-* x-amz-mfa \
     x-amz-storage-class x-amz-website-redirect-location x-amz-write-offset-bytes x-amz-rename-source* \
@@ -244,8 +245,8 @@ impl<'a> Head<'a> {
         Ok(())
     }
 
-    /// Refuses a region that `s3s` would not take, such as the `US` of s3cmd. After this code, clients sign again
-    /// for the region that the answer names.
+    /// Refuses a region that `s3s` would not take, such as the `US` of s3cmd. After this code, clients sign
+    /// again for the region that the answer names.
     pub fn check_region(&self) -> Result<()> {
         let scope = self.header("authorization")?.unwrap_or_default();
         let region = scope.split('/').nth(2).unwrap_or_default();
@@ -312,7 +313,8 @@ impl<'a> Head<'a> {
             }
         }
         for (parameter, value) in self.query {
-            // S3 gains operations, and `DELETE /bucket?new` must not delete the bucket. It leaves `x-` to clients.
+            // S3 gains operations, and `DELETE /bucket?new` must not delete the bucket. It leaves `x-` to
+            // clients.
             let may_be_new = changes && value.is_empty() && !parameter.to_ascii_lowercase().starts_with("x-");
             let selects = may_be_new || lists(SELECTORS, parameter, value);
             if selects && !is_taken(&format!("?{parameter}"), value) {

@@ -16,7 +16,8 @@ pub fn domain(text: &str) -> std::result::Result<String, String> {
     Ok(text.to_ascii_lowercase())
 }
 
-/// The bucket that the header `Host` names. `None`: the host is not below a domain, so the path names the bucket.
+/// The bucket that the header `Host` names. `None`: the host is not below a domain, so the path names the
+/// bucket.
 pub fn bucket(domains: &[String], host: &str) -> Result<Option<String>> {
     if domains.is_empty() {
         return Ok(None);

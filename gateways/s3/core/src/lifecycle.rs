@@ -1,7 +1,8 @@
 //! Lifecycle rules are another spelling of the policies `expire` and `noncurrent` (ADR 0082).
 //!
-//! Only the policies act. A note on the bucket has the rules as they were put, for what policies lack: ids, disabled rules and spelling.
-//! [`Configuration::policies`] goes from rules to policies, and [`Configuration::showing`] goes back.
+//! Only the policies act. A note on the bucket has the rules as they were put, for what policies lack: ids,
+//! disabled rules and spelling. [`Configuration::policies`] goes from rules to policies, and
+//! [`Configuration::showing`] goes back.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -54,7 +55,8 @@ pub struct Rule {
     pub noncurrent_days: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub abort_days: Option<u32>,
-    /// `ExpiredObjectDeleteMarker`. `noncurrent` ends a marker together with the version before it, so `true` needs that policy.
+    /// `ExpiredObjectDeleteMarker`. `noncurrent` ends a marker together with the version before it, so `true`
+    /// needs that policy.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ends_markers: Option<bool>,
 }
@@ -64,7 +66,8 @@ pub struct Rule {
 #[serde(default)]
 pub struct Configuration {
     pub rules: Vec<Rule>,
-    /// `x-amz-transition-default-minimum-object-size`. It has no effect, but Terraform waits until it reads what it has put.
+    /// `x-amz-transition-default-minimum-object-size`. It has no effect, but Terraform waits until it reads
+    /// what it has put.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub minimum_size: Option<String>,
 }
@@ -222,8 +225,8 @@ impl Configuration {
         Policies { words, uploads_ns: self.shortest_abort_days().map(nanoseconds) }
     }
 
-    /// The policies after a put of these rules. A directory can have a longer time than one above it, which rules cannot say. It keeps
-    /// that time if a client puts back the rules that it was shown for it.
+    /// The policies after a put of these rules. A directory can have a longer time than one above it, which
+    /// rules cannot say. It keeps that time if a client puts back the rules that it was shown for it.
     pub fn policies_after(&self, noted: Configuration, actual: &Policies) -> Policies {
         let shown = noted.showing(actual).policies();
         let mut wanted = self.policies();
@@ -238,7 +241,8 @@ impl Configuration {
         wanted
     }
 
-    /// The rules that say what these policies do. Where they agree with the note, its rules stay exactly as they were put.
+    /// The rules that say what these policies do. Where they agree with the note, its rules stay exactly as
+    /// they were put.
     #[must_use]
     pub fn showing(mut self, actual: &Policies) -> Configuration {
         // What a rule gives its directory depends on the rules above it.
@@ -294,8 +298,8 @@ impl Configuration {
         }
     }
 
-    /// The age at which the janitor ends the upload of a key. All uploads share one directory, whose policy has the shortest time of all rules.
-    /// So the note can only make an upload last longer.
+    /// The age at which the janitor ends the upload of a key. All uploads share one directory, whose policy
+    /// has the shortest time of all rules. So the note can only make an upload last longer.
     pub fn upload_age_ns(&self, key: &str, policy_ns: u64) -> u64 {
         let covering = self.rules.iter().filter(|rule| rule.covers(key));
         match covering.filter_map(|rule| rule.abort_days).min() {
@@ -319,9 +323,11 @@ impl Policies {
         }
     }
 
-    /// What each directory must get so that these become the `wanted` ones, parents first. `None` unsets a word.
+    /// What each directory must get so that these become the `wanted` ones, parents first. `None` unsets a
+    /// word.
     ///
-    /// `never` and `all` stay unless a rule has that very prefix. No rule shows them, so a client cannot have meant to remove them.
+    /// `never` and `all` stay unless a rule has that very prefix. No rule shows them, so a client cannot have
+    /// meant to remove them.
     pub fn changes_to(&self, wanted: &Policies) -> BTreeMap<String, Vec<(Lifetime, Option<u64>)>> {
         let mut changes = BTreeMap::<String, Vec<_>>::new();
         for place in self.words.keys().chain(wanted.words.keys()).collect::<BTreeSet<_>>() {

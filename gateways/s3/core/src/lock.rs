@@ -1,7 +1,8 @@
 //! Which requests about object locks are valid (ADR 0081). Only the mode COMPLIANCE exists.
 //!
-//! `policy` is always the value of `object-lock` in the directory: `None` without that policy, else its default retention in nanoseconds,
-//! which may be 0. A request is validated whole before it is refused for the mode GOVERNANCE.
+//! `policy` is always the value of `object-lock` in the directory: `None` without that policy, else its
+//! default retention in nanoseconds, which may be 0. A request is validated whole before it is refused for
+//! the mode GOVERNANCE.
 
 use eggs_proto::Time;
 use eggs_proto::pb::VersionState;
@@ -14,7 +15,8 @@ const GOVERNANCE: &str = "GOVERNANCE";
 const SECOND_NS: u64 = 1_000_000_000;
 const DAY_NS: u64 = 24 * 3600 * SECOND_NS;
 const YEAR_DAYS: u64 = 365;
-/// Whole years that were given in days last this much longer. So they are read back as days, and Terraform sees no change.
+/// Whole years that were given in days last this much longer. So they are read back as days, and Terraform
+/// sees no change.
 const IN_DAYS_NS: u64 = 1_000_000_000;
 /// Of a default retention, as in S3.
 const DAYS_MAX: u64 = 100 * YEAR_DAYS;
@@ -86,7 +88,8 @@ impl Asked {
 }
 
 impl Retention<'_> {
-    /// The new date of a version, for `PutObjectRetention`. `None`: the request ends a lock that does not exist.
+    /// The new date of a version, for `PutObjectRetention`. `None`: the request ends a lock that does not
+    /// exist.
     pub fn change(self, state: VersionState, policy: Option<u64>, now: Time) -> Result<Option<Time>> {
         let until = match (self.mode, self.until) {
             (None, None) => None,

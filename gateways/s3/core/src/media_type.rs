@@ -85,8 +85,8 @@ pub fn of<'a>(name: &[u8], record: &'a Record) -> &'a str {
     record.headers.get("content-type").map_or_else(|| of_name(name), String::as_str)
 }
 
-/// The type for a port that also has an API: [`UNKNOWN`] in place of one that a browser could load as a page, a
-/// script or a style of that origin (DB-4).
+/// The type for a port that also has an API: [`UNKNOWN`] in place of one that a browser could load as a page,
+/// a script or a style of that origin (DB-4).
 pub fn passive(media_type: &str) -> &str {
     // Of a list of types, browsers take the last one.
     let is_one = media_type.bytes().all(|byte| matches!(byte, b' '..=b'~') && byte != b',');

@@ -1,4 +1,5 @@
-//! Decides whether an emptied directory has permissions that would be lost if the gateway removed it and made it again.
+//! Decides whether an emptied directory has permissions that would be lost if the gateway removed it and made
+//! it again.
 
 use bytes::Bytes;
 use eggs_proto::acl::{ACCESS, DEFAULT, SETGID};

@@ -79,7 +79,8 @@ impl Sum {
     }
 }
 
-/// Says how [`properties::drop_notes`] finds the notes of an object. A record of 0.3.0 has no version, and its object no [`NOTED`].
+/// Says how [`properties::drop_notes`] finds the notes of an object. A record of 0.3.0 has no version, and
+/// its object no [`NOTED`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Version(Option<u8>);
 
@@ -204,7 +205,8 @@ pub fn find<'a>(xattrs: &'a Xattrs, name: &str) -> Option<&'a Bytes> {
     xattrs.iter().find(|(known, _)| known == name).map(|(_, value)| value)
 }
 
-/// Removes the notes that a file with this size and CRC has from other contents. Its headers stay, since 0.3.0 served those.
+/// Removes the notes that a file with this size and CRC has from other contents. Its headers stay, since
+/// 0.3.0 served those.
 pub fn drop_outdated(xattrs: &mut Xattrs, of: (u64, u32)) {
     let stored = find(xattrs, RECORD).and_then(|json| serde_json::from_slice::<Record>(json).ok());
     let Some(Record { headers, .. }) = stored.filter(|stored| stored.of != of) else { return };

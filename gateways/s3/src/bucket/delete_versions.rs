@@ -1,4 +1,5 @@
-//! Deletes under versioning: without an id a key gets a marker, and with one that version is dropped. Both leave the past as it is.
+//! Deletes under versioning: without an id a key gets a marker, and with one that version is dropped. Both
+//! leave the past as it is.
 
 use bytes::Bytes;
 use eggs_client::key_versions::{KeyVersion, VersionId};
@@ -40,8 +41,9 @@ impl Bucket {
         NewAttributes { mode: MARKER_MODE, uid: key.uid, gid: key.gid, ..Default::default() }
     }
 
-    /// Deletes these names below `path`, which the walk `reached` has followed. As in S3, a key that does not exist gets a marker, too. So
-    /// missing directories live for that moment. The results are in the order of the names.
+    /// Deletes these names below `path`, which the walk `reached` has followed. As in S3, a key that does not
+    /// exist gets a marker, too. So missing directories live for that moment. The results are in the order of
+    /// the names.
     pub async fn delete_with_markers(
         &self,
         path: &[Bytes],
@@ -117,8 +119,8 @@ impl Bucket {
         Ok(Some(Deleted::Marker(marked.id)))
     }
 
-    /// While versioning is suspended, a new version takes the place of the key's version `null`. That one is hidden already, so a failure
-    /// only leaves its space to the next request.
+    /// While versioning is suspended, a new version takes the place of the key's version `null`. That one is
+    /// hidden already, so a failure only leaves its space to the next request.
     pub(super) async fn drop_replaced_nulls(&self, path: &[Bytes], names: &[Bytes]) {
         if names.is_empty() {
             return;
@@ -133,9 +135,11 @@ impl Bucket {
         }
     }
 
-    /// Drops one version. If it was the newest, the one below becomes the object (S3-11). It is no error if the version does not exist.
+    /// Drops one version. If it was the newest, the one below becomes the object (S3-11). It is no error if
+    /// the version does not exist.
     ///
-    /// If a put has replaced the `expected` version `null`, its object stays, as if the deletion had come just before it.
+    /// If a put has replaced the `expected` version `null`, its object stays, as if the deletion had come
+    /// just before it.
     pub async fn delete_version(
         &self,
         callers: &Callers,

@@ -22,7 +22,8 @@ impl Bucket {
         self.make_directories_along(names, own, &[]).await
     }
 
-    /// The same. Under versioning it prefers removed directories to new ones, and above all those of the `way`.
+    /// The same. Under versioning it prefers removed directories to new ones, and above all those of the
+    /// `way`.
     pub(super) async fn make_directories_along(
         &self,
         names: &[Bytes],
@@ -83,7 +84,8 @@ impl Bucket {
 
     /// Makes a directory an object with these attributes.
     pub async fn put_directory(&self, names: &[Bytes], xattrs: Xattrs) -> S3Result<()> {
-        // The last look also finds out whether `prune` has removed it meanwhile, and sees a revived one without the attributes.
+        // The last look also finds out whether `prune` has removed it meanwhile, and sees a revived one
+        // without the attributes.
         for _ in 0..TRIES_MAX {
             match self.directory(names).await?.and_then(|reached| reached.metadata) {
                 Some(found)
@@ -108,7 +110,8 @@ impl Bucket {
     }
 }
 
-/// The attributes of S3 that an object has, and that are not among the new ones. A `user.*` attribute that no header can carry stays.
+/// The attributes of S3 that an object has, and that are not among the new ones. A `user.*` attribute that no
+/// header can carry stays.
 fn dropped(object: &Metadata, new: &Xattrs) -> Vec<Bytes> {
     let is_ours = |xattr: &&(Bytes, Bytes)| {
         let (_, hidden) = record::metadata(&vec![(*xattr).clone()]);

@@ -17,7 +17,8 @@ use s3s::S3Result;
 use super::{Bucket, Prune};
 use crate::error::{InS3 as _, if_found};
 
-/// Policies that no rule has set are searched level by level, with this many requests for pages of directories …
+/// Policies that no rule has set are searched level by level, with this many requests for pages of
+/// directories …
 const PAGES_MAX: usize = 1024;
 /// … and among this many directories.
 const DIRECTORIES_MAX: usize = 1 << 16;
@@ -66,8 +67,8 @@ impl Bucket {
         Ok((noted, policies))
     }
 
-    /// The directories nearest to the top, with their prefixes. Only daemons can ask a shard for all that have policies.
-    /// Below the top, it enters only the names that `begin` so.
+    /// The directories nearest to the top, with their prefixes. Only daemons can ask a shard for all that
+    /// have policies. Below the top, it enters only the names that `begin` so.
     pub async fn first_directories(&self, top: InodeId, begin: &str) -> S3Result<FirstDirectories> {
         let mut uploads = Vec::new();
         let upkeep = Upkeep::new(&self.caller.client);
@@ -115,7 +116,8 @@ impl Bucket {
         result
     }
 
-    /// The note comes last. So if the gateway dies here, a repeated request still finds the directories of the former rules.
+    /// The note comes last. So if the gateway dies here, a repeated request still finds the directories of
+    /// the former rules.
     async fn replace_lifecycle(&self, rules: &Configuration, progress: &mut Progress) -> S3Result<()> {
         let (noted, actual) = self.lifecycle().await?;
         let wanted = rules.policies_after(noted, &actual);
@@ -170,7 +172,8 @@ impl Bucket {
         let Some(found) = if_found(client.stat_inode(directory).await)? else { return Ok(()) };
         let own = found.policies.and_then(|own| own.retention).unwrap_or_default();
         let is_waiting = |former: &&pb::FormerKept| former.until > client.now().0;
-        // A directory remembers only a few changes a day, and S3 has no such limit. "Forever" can replace those at once, since it keeps more.
+        // A directory remembers only a few changes a day, and S3 has no such limit. "Forever" can replace
+        // those at once, since it keeps more.
         if own.before.iter().filter(is_waiting).count() >= FORMER_KEPT_MAX {
             let at_once = LifetimeChange::new().at_once(true);
             let forever = words.iter().fold(at_once, |change, &(word, _)| change.set(word, Duration::MAX));

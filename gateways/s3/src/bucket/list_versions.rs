@@ -1,4 +1,5 @@
-//! One page of versions and delete markers. `version_pages` finds them, and this file says who may see them and describes them.
+//! One page of versions and delete markers. `version_pages` finds them, and this file says who may see them
+//! and describes them.
 
 use std::time::SystemTime;
 
@@ -41,7 +42,8 @@ impl ListedVersion {
 type VersionPage = (Vec<Item<ListedVersion>>, Option<Marker>);
 
 impl Bucket {
-    /// `query.after` is the key marker. An unsigned request without the right to history is refused where it meets versioning (S3-8).
+    /// `query.after` is the key marker. An unsigned request without the right to history is refused where it
+    /// meets versioning (S3-8).
     pub async fn list_versions(
         &self,
         callers: &Callers,

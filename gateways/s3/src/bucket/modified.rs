@@ -1,4 +1,5 @@
-//! `Last-Modified` is when a key got its contents (ADR 0059). The modification time would not do, because programs set it at will.
+//! `Last-Modified` is when a key got its contents (ADR 0059). The modification time would not do, because
+//! programs set it at will.
 
 use std::time::{Duration, SystemTime};
 
@@ -48,8 +49,8 @@ impl Object {
 }
 
 impl Bucket {
-    /// Whether a client that knows the object by `date` may have other contents, because dates in HTTP have whole seconds. History
-    /// answers this, so versions that were collected do not count.
+    /// Whether a client that knows the object by `date` may have other contents, because dates in HTTP have
+    /// whole seconds. History answers this, so versions that were collected do not count.
     pub async fn is_ambiguous(&self, key: &str, found: &Found, date: i64) -> S3Result<bool> {
         let Some(name) = found.name.as_ref().filter(|_| date == seconds(found.object.modified())) else {
             return Ok(false);

@@ -1,5 +1,5 @@
-//! A directory goes with its last object, whichever door has made it. It stays if it was put as a key, or if settings or permissions would
-//! end with it.
+//! A directory goes with its last object, whichever door has made it. It stays if it was put as a key, or if
+//! settings or permissions would end with it.
 
 use std::time::Duration;
 
@@ -45,7 +45,8 @@ impl Bucket {
             return Ok(());
         };
         let is_empty = self.is_empty(&directory).await?;
-        // Under versioning it becomes implied first, so that `revive` can bring it back with the versions in it.
+        // Under versioning it becomes implied first, so that `revive` can bring it back with the versions in
+        // it.
         let goes_as_it_is = is_empty && self.versioned(&directory).is_none();
         if goes_as_it_is && self.remove(names, directory.inode()).await? == Removal::Done {
             self.prune(&names[..names.len() - 1], Prune::Emptied).await;

@@ -24,7 +24,8 @@ pub struct Place {
     replace: Replace,
     /// What the name must lead to; null: anything.
     expected: InodeId,
-    /// The file that is replaced, or else the directory. `None`: a file is in the way, and the directory must be looked up.
+    /// The file that is replaced, or else the directory. `None`: a file is in the way, and the directory must
+    /// be looked up.
     inherits_from: Option<Metadata>,
     /// Only its owner may read the new file.
     pub is_private: bool,
@@ -93,7 +94,8 @@ impl Bucket {
         })
     }
 
-    /// Whether a copy would have readers that its source lacks. It has none if it inherits the same group and ACL, and no wider mode.
+    /// Whether a copy would have readers that its source lacks. It has none if it inherits the same group and
+    /// ACL, and no wider mode.
     pub fn would_widen(&self, place: &Place, source: &Metadata) -> bool {
         if source.mode & 0o004 != 0 {
             return false;
@@ -136,9 +138,11 @@ impl Bucket {
         Ok(Written { directory: place.directory, name: place.name, file: published.inode, id })
     }
 
-    /// Returns the id of a new version, and drops the version `null` if it replaces that. The object is published, whatever happens here.
+    /// Returns the id of a new version, and drops the version `null` if it replaces that. The object is
+    /// published, whatever happens here.
     async fn settle_version(&self, key: &Key, place: &Place, published: &Published) -> VersionId {
-        // Versioning may have been suspended or resumed while the body came, and the id of a file with hard links is that of its link.
+        // Versioning may have been suspended or resumed while the body came, and the id of a file with hard
+        // links is that of its link.
         let id = match self.find(key, false).await {
             Ok(Some(found)) if found.object.metadata.inode == published.inode => found.id(),
             found => {
@@ -174,7 +178,8 @@ impl Bucket {
             }
             match writer.publish_as(place.replace, place.expected).await {
                 Ok(published) => {
-                    // The directory with the first name may be gone. The object is published, whatever happens here.
+                    // The directory with the first name may be gone. The object is published, whatever
+                    // happens here.
                     if let Some(first) = key.file.as_ref().filter(|first| **first != place.name) {
                         let _ = second_name::settle(&place.directory, first).await;
                     }

@@ -1,4 +1,5 @@
-//! Under versioning, a prefix that returns gets its removed directory back, so that the versions of its keys stay in one place.
+//! Under versioning, a prefix that returns gets its removed directory back, so that the versions of its keys
+//! stay in one place.
 
 use bytes::Bytes;
 use eggs_client::{AttributeChanges, Death, Directory, Metadata, Policies};
@@ -23,8 +24,8 @@ fn default_acl(directory: &Metadata) -> Option<Bytes> {
 }
 
 impl Bucket {
-    /// Undeletes a directory of this name: the one on the `way` to a version that should come back, or else the last one if that was
-    /// implied. `None`: the caller should make a new one.
+    /// Undeletes a directory of this name: the one on the `way` to a version that should come back, or else
+    /// the last one if that was implied. `None`: the caller should make a new one.
     pub(super) async fn revive(
         &self,
         parent: &Directory,
@@ -80,7 +81,8 @@ impl Bucket {
         Ok(Some((directory, metadata)))
     }
 
-    /// Gives a new directory the permissions of the removed one that it stands for, so that a version which comes back stays protected.
+    /// Gives a new directory the permissions of the removed one that it stands for, so that a version which
+    /// comes back stays protected.
     pub(super) async fn protect_as(&self, made: &Directory, removed: &Death) -> S3Result<()> {
         let client = &self.caller.client;
         let was = client.stat_inode(removed.target).await.s3()?;

@@ -1,5 +1,5 @@
-//! The object `a` has a second name while a directory has the name `a`. It moves there and back in one step each, so only a listing, which
-//! reads both names at once, can say that it does not exist.
+//! The object `a` has a second name while a directory has the name `a`. It moves there and back in one step
+//! each, so only a listing, which reads both names at once, can say that it does not exist.
 
 use bytes::Bytes;
 use eggs_client::{Directory, InodeId, ListOptions, Reached, Replace};
@@ -28,12 +28,14 @@ pub(super) enum Target {
 pub(super) struct Destination {
     pub name: Bytes,
     pub reached: Reached,
-    /// The old version, if it has the second name. The write must fail if it has moved back, since it would hide the new one.
+    /// The old version, if it has the second name. The write must fail if it has moved back, since it would
+    /// hide the new one.
     pub moving: Option<InodeId>,
 }
 
 impl Bucket {
-    /// A new version goes where the old one is, and a new object takes the first name unless a directory has it.
+    /// A new version goes where the old one is, and a new object takes the first name unless a directory has
+    /// it.
     pub(super) async fn destination(&self, directories: &[Bytes], name: Bytes) -> S3Result<Destination> {
         let reach = async |name: Bytes| self.reach(&[directories, &[name]].concat(), false).await;
         let beside = key::beside(&name);
@@ -81,7 +83,8 @@ pub(super) fn in_the_way() -> S3Error {
     s3_error!(InvalidArgument, "a link or another file is in the way of this key")
 }
 
-/// Moves an object to its second name, so that a directory can have the first. It does nothing if another client was faster.
+/// Moves an object to its second name, so that a directory can have the first. It does nothing if another
+/// client was faster.
 pub(super) async fn step_aside(directory: &Directory, name: &Bytes) -> S3Result<()> {
     let beside = key::beside(name).ok_or_else(in_the_way)?;
     match targets(directory, name).await? {
@@ -107,7 +110,8 @@ pub(super) async fn step_aside(directory: &Directory, name: &Bytes) -> S3Result<
     Ok(())
 }
 
-/// Gives an object its first name back if that is free. If a newer object has it, the older one is deleted, or it would show again later.
+/// Gives an object its first name back if that is free. If a newer object has it, the older one is deleted,
+/// or it would show again later.
 pub async fn settle(directory: &Directory, name: &Bytes) -> S3Result<()> {
     let Some(beside) = key::beside(name) else { return Ok(()) };
     match targets(directory, name).await? {

@@ -1,4 +1,5 @@
-//! Reads what the core's [`VersionLister`] asks for. To the core, all directories of one path are one directory, with a number of its own.
+//! Reads what the core's [`VersionLister`] asks for. To the core, all directories of one path are one
+//! directory, with a number of its own.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -142,7 +143,8 @@ impl<'a> Pages<'a> {
         }
     }
 
-    /// Whether a directory with versioning has anything to list. It is boxed because a list with a delimiter calls it.
+    /// Whether a directory with versioning has anything to list. It is boxed because a list with a delimiter
+    /// calls it.
     pub fn has_versions(&self) -> BoxFuture<'_, S3Result<bool>> {
         Box::pin(async move {
             let mut next = Some(Marker::default());
@@ -256,7 +258,8 @@ impl<'a> Pages<'a> {
         Ok((name, versions.into_node()))
     }
 
-    /// A page of each map. The living one is read before and after the others, since files move between them in both directions.
+    /// A page of each map. The living one is read before and after the others, since files move between them
+    /// in both directions.
     async fn maps(&self, place: &KeyPlace, read: &Read) -> S3Result<Vec<MapPage<InDirectory>>> {
         let client = &self.bucket.caller.client;
         let options = |limit: usize| ListOptions {
@@ -360,8 +363,8 @@ impl<'a> Pages<'a> {
         stream::iter(stats).buffer_unordered(STATS_IN_FLIGHT).try_collect().await
     }
 
-    /// Hides the directories that surely have neither a key nor a version in their trees. As in a list of objects, those that are in
-    /// doubt at the deadline are shown.
+    /// Hides the directories that surely have neither a key nor a version in their trees. As in a list of
+    /// objects, those that are in doubt at the deadline are shown.
     async fn hide_empty_prefixes(&self, page: &mut Page<Key>) {
         let mut children = Vec::new();
         for (index, (name, node)) in page.entries.iter().enumerate() {

@@ -55,7 +55,8 @@ impl Bucket {
         Ok(self.reach(&[], false).await?.directory)
     }
 
-    /// `None`: the objects of this directory have only the version `null`, as do all objects of a past instant.
+    /// `None`: the objects of this directory have only the version `null`, as do all objects of a past
+    /// instant.
     pub fn versioned(&self, directory: &Directory) -> Option<Versioned> {
         directory.versioned().filter(|_| self.at.is_unset())
     }
@@ -103,7 +104,8 @@ impl Bucket {
         Ok(())
     }
 
-    /// Any writer can change or forge a stand-in, so its key gives the bytes and the metadata of the version itself.
+    /// Any writer can change or forge a stand-in, so its key gives the bytes and the metadata of the version
+    /// itself.
     async fn show_original(&self, found: &mut Found, opens: bool) -> S3Result<()> {
         let Some(version) = &found.version else { return Ok(()) };
         let Some(reader) = if_found(self.caller.client.open_version(version).await)? else { return Ok(()) };
@@ -133,7 +135,8 @@ impl Bucket {
         }
     }
 
-    /// The version `id`, or else the newest one. The current object, and a key without versioning, cost as much as [`Bucket::find`].
+    /// The version `id`, or else the newest one. The current object, and a key without versioning, cost as
+    /// much as [`Bucket::find`].
     pub async fn look_up(
         &self,
         callers: &Callers,

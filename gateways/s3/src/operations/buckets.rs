@@ -175,8 +175,8 @@ async fn remove(parent: &Directory, name: &[u8]) -> S3Result<()> {
     }
 }
 
-/// Removes the directories that are no objects, and the uploads. A bucket that has anything else, or that the caller may not
-/// remove, is left as it is.
+/// Removes the directories that are no objects, and the uploads. A bucket that has anything else, or that the
+/// caller may not remove, is left as it is.
 async fn clear(call: &Call, bucket: &crate::bucket::Bucket) -> S3Result<()> {
     let leftovers = leftovers(call, bucket.top().await?).await?;
     if bucket.has_versions().await? {

@@ -110,8 +110,8 @@ async fn all(callers: &Callers, bucket: &Bucket, objects: &[ObjectIdentifier]) -
     results.into_iter().collect()
 }
 
-/// Programs name versions as they were listed, newest first. Going backwards keeps each from becoming the object for a moment. An implied
-/// marker goes first, because its id ends with the version below it.
+/// Programs name versions as they were listed, newest first. Going backwards keeps each from becoming the
+/// object for a moment. An implied marker goes first, because its id ends with the version below it.
 async fn of_one_key(
     callers: &Callers,
     bucket: &Bucket,
@@ -241,7 +241,8 @@ async fn unless_changed(bucket: &Bucket, key: &Key, found: &Found) -> S3Result<O
     Ok(Some(Deleted::Plain))
 }
 
-/// Removes both names of each of these objects. Under versioning it adds markers, and leaves out the objects with an id.
+/// Removes both names of each of these objects. Under versioning it adds markers, and leaves out the objects
+/// with an id.
 async fn files(bucket: &Bucket, path: &[Bytes], batch: &[Batched]) -> S3Result<Numbered> {
     let reached = bucket.reach(path, false).await?;
     if bucket.versioned(&reached.directory).is_some() {

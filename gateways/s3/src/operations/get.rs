@@ -29,7 +29,8 @@ pub async fn get(call: &mut Call, input: GetObjectInput) -> S3Result<GetObjectOu
     Ok(GetObjectOutput { body, metadata, ..Default::default() })
 }
 
-/// Finds an object. If the request knows it only by a date that other contents have had too, it gets the whole object.
+/// Finds an object. If the request knows it only by a date that other contents have had too, it gets the
+/// whole object.
 async fn find(call: &mut Call, bucket: &str, key: &str, id: Option<&str>, opens: bool) -> S3Result<Found> {
     let bucket = call.bucket(bucket).await?;
     let found = call.object(&bucket, key, id, opens).await?;

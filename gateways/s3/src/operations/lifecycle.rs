@@ -70,7 +70,8 @@ async fn replace(call: &mut Call, bucket: &str, rules: &Configuration) -> S3Resu
     let bucket = call.bucket_of_admin(bucket).await?;
     let _turn = call.turn_to_list().await?;
     let top = bucket.reach(&[], false).await?.inode;
-    // This changes nothing. The shard refuses it if the caller may not set the policies, before a directory is made or the note is written.
+    // This changes nothing. The shard refuses it if the caller may not set the policies, before a directory
+    // is made or the note is written.
     as_admin(&bucket, bucket.caller.client.set_lifetimes_inode(top, &LifetimeChange::new()).await)?;
     Box::pin(bucket.set_lifecycle(rules)).await
 }

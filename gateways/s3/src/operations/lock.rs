@@ -1,5 +1,5 @@
-//! Object lock (ADR 0081). A bucket's configuration is the policy `object-lock` of its directory. Shards hold the locks, so this file only
-//! sets and shows them.
+//! Object lock (ADR 0081). A bucket's configuration is the policy `object-lock` of its directory. Shards hold
+//! the locks, so this file only sets and shows them.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -34,7 +34,8 @@ fn policy_of(directory: &Directory) -> Option<u64> {
     Lifetime::ObjectLock.in_policies(directory.policies())
 }
 
-/// In whole milliseconds, as S3 shows dates. Only this format of `s3s` respects the offset of a date. One before 1970 gives 0.
+/// In whole milliseconds, as S3 shows dates. Only this format of `s3s` respects the offset of a date. One
+/// before 1970 gives 0.
 fn time_of(date: &Timestamp) -> Time {
     let mut text = Vec::new();
     let _ = date.format(TimestampFormat::EpochSeconds, &mut text);
@@ -104,7 +105,8 @@ pub(super) async fn publish(
 }
 
 fn or_default(call: &Call, asked: Option<Asked>, directory: &Directory) -> Option<Asked> {
-    // After a long rest, the cluster may doubt a right clock. The request's signature has confirmed that of this host.
+    // After a long rest, the cluster may doubt a right clock. The request's signature has confirmed that of
+    // this host.
     let now = call.caller.client.date().max(eggs_daemon::clock::wall());
     Asked::or_default(asked, policy_of(directory), now)
 }
@@ -150,7 +152,8 @@ pub(super) fn check_may_suspend(bucket: &Directory) -> S3Result<()> {
     }
 }
 
-/// Gives a bucket that was just made the policy, which also turns versioning on. If that fails, the bucket is removed again.
+/// Gives a bucket that was just made the policy, which also turns versioning on. If that fails, the bucket is
+/// removed again.
 pub(super) async fn enable_in_new(call: &mut Call, name: &str, made: InodeId) -> S3Result<()> {
     let enabled = async { set_policy(&call.bucket_of_admin(name).await?, made, Duration::ZERO).await }.await;
     if enabled.is_err() {

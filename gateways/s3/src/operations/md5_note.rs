@@ -1,5 +1,6 @@
-//! rclone and s3cmd look for an MD5 in the metadata if the ETag is not one, and compare only sizes if they find none. They would miss
-//! changes that did not come through S3, so `HeadObject` computes it for them. Other clients do not pay for that read.
+//! rclone and s3cmd look for an MD5 in the metadata if the ETag is not one, and compare only sizes if they
+//! find none. They would miss changes that did not come through S3, so `HeadObject` computes it for them.
+//! Other clients do not pay for that read.
 
 use data_encoding::BASE64;
 use s3s::S3Result;

@@ -1,7 +1,8 @@
 //! Multipart uploads under a quota. An upload fits where a single put of its object would.
 //!
-//! Parts count as files. But the objects that open uploads will replace do not count against parts, so parts can exceed a quota by that
-//! much. The completion therefore checks its object again, against all but the parts.
+//! Parts count as files. But the objects that open uploads will replace do not count against parts, so parts
+//! can exceed a quota by that much. The completion therefore checks its object again, against all but the
+//! parts.
 
 use std::collections::BTreeSet;
 
@@ -56,7 +57,8 @@ async fn replaced_bytes(bucket: &Bucket, upload: &Upload) -> S3Result<u64> {
     Ok(sizes.into_iter().fold(0, u64::saturating_add))
 }
 
-/// Refuses to complete an upload whose object needs `more_bytes` than the one that it replaces, if those do not fit.
+/// Refuses to complete an upload whose object needs `more_bytes` than the one that it replaces, if those do
+/// not fit.
 pub(super) async fn check_object(upload: &Upload, more_bytes: u64) -> S3Result<()> {
     upload.directory.check_room_without(home(upload)?, more_bytes).await.s3()
 }

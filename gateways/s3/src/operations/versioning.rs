@@ -1,4 +1,5 @@
-//! The versioning of a bucket, which is the policy `versioning` of its directory, and what other operations need of it.
+//! The versioning of a bucket, which is the policy `versioning` of its directory, and what other operations
+//! need of it.
 
 use eggs_client::key_versions::VersionId;
 use eggs_client::{ClientError, LifetimeChange, Refusal, UserRole, VersioningChange};
@@ -84,8 +85,8 @@ pub(super) fn id_of_upload(id: VersionId) -> Option<String> {
 }
 
 impl Call {
-    /// A bucket whose policies will change. A new grant counts at once, since a refusal asks for one. An open cluster ignores passes, so
-    /// the gateway refuses a key that is not an admin anywhere.
+    /// A bucket whose policies will change. A new grant counts at once, since a refusal asks for one. An open
+    /// cluster ignores passes, so the gateway refuses a key that is not an admin anywhere.
     pub(super) async fn bucket_of_admin(&mut self, name: &str) -> S3Result<Bucket> {
         self.caller = self.key.callers.caller(&self.key.id, VERY_FRESH).await?;
         let bucket = self.bucket(name).await?;

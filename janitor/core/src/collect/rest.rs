@@ -1,7 +1,8 @@
 //! Spaces out the looks at a large directory with versions (GC-18).
 //!
-//! A version can be dropped, and its legal hold lifted, long after its death. No window of times finds such an entry, so every look reads
-//! them all. The directory then rests for a time that grows with their number. This can only put a removal off, and never causes one.
+//! A version can be dropped, and its legal hold lifted, long after its death. No window of times finds such
+//! an entry, so every look reads them all. The directory then rests for a time that grows with their number.
+//! This can only put a removal off, and never causes one.
 
 use std::collections::BTreeMap;
 
@@ -39,7 +40,8 @@ impl Rests {
         self.0.insert(directory, Rest { rule: visit.rule.without_pins(), until, pinned: visit.pinned });
     }
 
-    /// Puts a new look off until the rest is over, unless a policy has changed. Returns whether it has done so.
+    /// Puts a new look off until the rest is over, unless a policy has changed. Returns whether it has done
+    /// so.
     pub fn put_off(&self, directory: InodeId, visit: &mut Visit) -> bool {
         let holds = |rest: &&Rest| visit.now < rest.until && rest.rule == visit.rule.without_pins();
         let Some(rest) = self.0.get(&directory).filter(holds) else { return false };

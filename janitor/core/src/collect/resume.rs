@@ -1,9 +1,11 @@
-//! Lets a look at a large directory go on from the last one, and read only names that may have another verdict now (GC-16).
+//! Lets a look at a large directory go on from the last one, and read only names that may have another
+//! verdict now (GC-16).
 //!
-//! After a complete look, every entry that policies had released is gone, is postponed, or a snapshot keeps it. Under the same policies,
-//! a verdict changes only if the entry's time ends, if its name gets a newer version, or if that snapshot goes. Each of these is a window
-//! of times of death. A name is still judged with all its deaths, by today's policies and snapshots.
-//! So a mistake here could only put a removal off. No look goes on from one that has left versions: see `rest`.
+//! After a complete look, every entry that policies had released is gone, is postponed, or a snapshot keeps
+//! it. Under the same policies, a verdict changes only if the entry's time ends, if its name gets a newer
+//! version, or if that snapshot goes. Each of these is a window of times of death. A name is still judged
+//! with all its deaths, by today's policies and snapshots. So a mistake here could only put a removal off. No
+//! look goes on from one that has left versions: see `rest`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,7 +29,8 @@ pub struct LastLook {
     postponed: BTreeSet<(u64, u64)>,
     pinned: Sum,
     last_death: Time,
-    /// All entries are read again at this time. That corrects `pinned` for what people have purged or undeleted.
+    /// All entries are read again at this time. That corrects `pinned` for what people have purged or
+    /// undeleted.
     ends_at: Time,
 }
 
@@ -41,7 +44,8 @@ pub struct Window {
 }
 
 impl LastLook {
-    /// The names with a death in one of these windows must be read. `None`: all must. `pins` are all snapshots.
+    /// The names with a death in one of these windows must be read. `None`: all must. `pins` are all
+    /// snapshots.
     pub fn windows(&self, visit: &Visit, pins: &[Pin]) -> Option<Vec<Window>> {
         let rule = &self.rule;
         let now = visit.now;
@@ -74,7 +78,8 @@ impl LastLook {
 }
 
 impl Visit {
-    /// Prepares a look at only the names of [`LastLook::windows`]. Each window comes with the first death after it.
+    /// Prepares a look at only the names of [`LastLook::windows`]. Each window comes with the first death
+    /// after it.
     pub fn go_on(&mut self, last: &LastLook, pins: &[Pin], windows: &[Window], next_deaths: &[Option<Time>]) {
         for (window, next_death) in windows.iter().zip(next_deaths) {
             if let (Some(kept), Some(death)) = (window.kept_ns, next_death) {
@@ -92,8 +97,8 @@ impl Visit {
         self.follows.is_some()
     }
 
-    /// Whether the sum that this look began with includes an entry. It does if policies had released the entry, and it was not postponed.
-    /// The newer deaths of its name are waiting.
+    /// Whether the sum that this look began with includes an entry. It does if policies had released the
+    /// entry, and it was not postponed. The newer deaths of its name are waiting.
     pub(super) fn was_pinned(&self, entry: &Entry) -> bool {
         let Some(last) = &self.follows else { return false };
         // No snapshot has a delete marker.
@@ -111,7 +116,8 @@ impl Visit {
 pub struct LastLooks(BTreeMap<InodeId, LastLook>);
 
 impl LastLooks {
-    /// For a look that begins. If a snapshot is gone, that look removes entries of the last one's sum, so no other can go on from it.
+    /// For a look that begins. If a snapshot is gone, that look removes entries of the last one's sum, so no
+    /// other can go on from it.
     pub fn begin(&mut self, directory: InodeId, pins: &[Pin]) -> Option<LastLook> {
         let last = self.0.get(&directory)?;
         if last.holders.iter().all(|holder| pins.contains(holder)) {
@@ -120,7 +126,8 @@ impl LastLooks {
         self.0.remove(&directory)
     }
 
-    /// Remembers a look that has ended. After one that has postponed too many entries, the look before still counts, so they are read again.
+    /// Remembers a look that has ended. After one that has postponed too many entries, the look before still
+    /// counts, so they are read again.
     pub fn remember(&mut self, directory: InodeId, visit: &Visit) {
         if visit.has_versions {
             self.0.remove(&directory);

@@ -1,4 +1,5 @@
-//! fsck of pieces and loans (LN-1 to LN-3). Of a loan across shards each shard reports its side, and the caller compares them.
+//! fsck of pieces and loans (LN-1 to LN-3). Of a loan across shards each shard reports its side, and the
+//! caller compares them.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -9,7 +9,8 @@ use super::Checker;
 use crate::schema::{self, ShardTable};
 use crate::tally::{self, Owner};
 
-/// A recount reads one state, and all shards of the host wait for it. Of a directory with more rows, only the children are checked.
+/// A recount reads one state, and all shards of the host wait for it. Of a directory with more rows, only the
+/// children are checked.
 const ROWS_MAX: usize = 1 << 15;
 
 impl Checker<'_> {

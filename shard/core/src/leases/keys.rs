@@ -1,6 +1,7 @@
 //! Keys: small values in a directory, beside its names and without a past.
 //!
-//! Keys do not keep a directory from being removed. They are out of reach while it is, come back if it is undeleted, and go when it is purged.
+//! Keys do not keep a directory from being removed. They are out of reach while it is, come back if it is
+//! undeleted, and go when it is purged.
 
 use bytes::Bytes;
 use eggs_machine::table::{after, prefix_end};

@@ -1,4 +1,5 @@
-//! SetLock and TestLock, and what a lease hears of its files. [`super::queue`] decides; this keeps the rows in step.
+//! SetLock and TestLock, and what a lease hears of its files. [`super::queue`] decides; this keeps the rows
+//! in step.
 //!
 //! A lock names an identity, not an inode, so the shard does not ask whether such a file exists.
 

@@ -1,7 +1,7 @@
 //! Who gets which range of one file (LE-3). These are functions of its row alone.
 //!
-//! Requests are served in the order in which they came. A range that has become free is reserved for the first request that fits, until
-//! that is sent again. So a holder cannot take it back past those that wait.
+//! Requests are served in the order in which they came. A range that has become free is reserved for the
+//! first request that fits, until that is sent again. So a holder cannot take it back past those that wait.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,10 +10,11 @@ use eggs_proto::Time;
 use eggs_proto::lease::ASK_AGAIN;
 use eggs_proto::pb::{LockClaim, LockRange, LocksRow};
 
-/// A request that was not sent again for this long leaves the queue, so a dead waiter does not delay others until its lease ends.
+/// A request that was not sent again for this long leaves the queue, so a dead waiter does not delay others
+/// until its lease ends.
 const LAPSE: Duration = ASK_AGAIN.saturating_mul(3);
-/// For this long, a request that could be granted waits behind an earlier one that cannot, so that readers do not starve a writer. Not for
-/// ever: the holder may be waiting for this very reader.
+/// For this long, a request that could be granted waits behind an earlier one that cannot, so that readers do
+/// not starve a writer. Not for ever: the holder may be waiting for this very reader.
 const YIELD_MAX: Duration = Duration::from_secs(60);
 
 /// What a queued request would be answered now.
@@ -33,7 +34,8 @@ pub(super) fn conflict(one: &LockClaim, other: &LockClaim) -> bool {
     one.lease != other.lease && range(one).conflicts(range(other))
 }
 
-/// The range that `asked` can have beside `taken`, which are in the order of their first bytes, or a claim that is in its way.
+/// The range that `asked` can have beside `taken`, which are in the order of their first bytes, or a claim
+/// that is in its way.
 pub(super) fn fit<'a>(
     asked: &LockClaim,
     taken: impl IntoIterator<Item = &'a LockClaim>,
@@ -61,7 +63,8 @@ pub(super) fn turns(row: &LocksRow, now: Time) -> Vec<Turn> {
         let yields =
             !asked.tries && !holders.contains(&asked.lease) && now.since(Time(asked.since)) < YIELD_MAX;
         let found = fit(asked, &taken).and_then(|free| {
-            // A mount also tries a range only to see whether it is free, so it is asked before others are refused.
+            // A mount also tries a range only to see whether it is free, so it is asked before others are
+            // refused.
             let lingers = asked.lingers && asked.tries;
             let reserved = LockClaim { lease: asked.lease, range: Some(free), lingers, ..Default::default() };
             let earlier = waiting.iter().find(|earlier| yields && conflict(&reserved, earlier));

@@ -1,7 +1,8 @@
 //! The rows of readers' leases (ADR 0063).
 //!
-//! A row only tells a new leader whom to wait for. Renewals and holds are in the leader's memory ([`crate::shared_holds`]). To the
-//! operations of other leases a reader's lease has ended, so nothing ends it but its token and the leader.
+//! A row only tells a new leader whom to wait for. Renewals and holds are in the leader's memory
+//! ([`crate::shared_holds`]). To the operations of other leases a reader's lease has ended, so nothing ends
+//! it but its token and the leader.
 
 use eggs_machine::Table;
 use eggs_proto::lease::{HOLDER_BYTES_MAX, READER_LEASES_MAX};

@@ -1,7 +1,8 @@
 //! When a leader ends the leases that are not renewed (LE-1).
 //!
-//! `now` is the time of a steady clock, since any beginning. Timers are not replicated: a new leader starts them all again, so holders that
-//! could not renew while there was none lose nothing. Without leases there is no timer, and nothing wakes up.
+//! `now` is the time of a steady clock, since any beginning. Timers are not replicated: a new leader starts
+//! them all again, so holders that could not renew while there was none lose nothing. Without leases there is
+//! no timer, and nothing wakes up.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,9 +14,11 @@ use eggs_proto::{ShardId, pb};
 use super::{Effect, LOCK_OPS_MAX, lifetime};
 use crate::schema::{self, Key};
 
-/// An end is proposed again after this time. It may have been lost, or refused because the cluster's time is behind.
+/// An end is proposed again after this time. It may have been lost, or refused because the cluster's time is
+/// behind.
 const RETRY: Duration = Duration::from_millis(500);
-/// If a timer is looked at this much too late, the leader has stood still, and renewals may be waiting for it. The timer starts again, once.
+/// If a timer is looked at this much too late, the leader has stood still, and renewals may be waiting for
+/// it. The timer starts again, once.
 const STALL: Duration = Duration::from_secs(2);
 
 /// The timers of all shards that a store leads.

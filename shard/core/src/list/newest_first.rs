@@ -1,7 +1,8 @@
 //! Listing the dead map with the deaths of each name newest first.
 //!
-//! Tables scan only forward. The deaths of most names are read in order and reversed. Those of a name with very many are found by
-//! halving the time in which they lie, so a page costs about the same with a thousand versions as with a million.
+//! Tables scan only forward. The deaths of most names are read in order and reversed. Those of a name with
+//! very many are found by halving the time in which they lie, so a page costs about the same with a thousand
+//! versions as with a million.
 
 use std::ops::Range;
 
@@ -55,7 +56,8 @@ struct Deaths<'a> {
     name: Bytes,
     /// The newest rows that are left, oldest first.
     read: Vec<Row>,
-    /// The stretches of time before these, oldest first. Each is about half of the one before, so there are at most 64.
+    /// The stretches of time before these, oldest first. Each is about half of the one before, so there are
+    /// at most 64.
     unread: Vec<Range<u64>>,
     /// As in [`Rows`], without what those have read.
     looked_at: usize,
@@ -102,7 +104,8 @@ impl<'a> Deaths<'a> {
         Ok(self.read.pop())
     }
 
-    /// Takes the oldest rows of a stretch that ends at `end`. They are all of its rows unless there are more than `rows_max`.
+    /// Takes the oldest rows of a stretch that ends at `end`. They are all of its rows unless there are more
+    /// than `rows_max`.
     fn keep_or_halve(&mut self, oldest: Vec<Row>, end: u64, rows_max: usize) -> Result<(), TableError> {
         if oldest.len() <= rows_max {
             self.read = oldest;

@@ -1,7 +1,7 @@
 //! Reads which names of a large directory have changed.
 //!
-//! Pages go through the C rows, the births and the deaths, in this order. An entry that changes between two pages moves to a later one
-//! of these tables, so it is not missed.
+//! Pages go through the C rows, the births and the deaths, in this order. An entry that changes between two
+//! pages moves to a later one of these tables, so it is not missed.
 
 use bytes::Bytes;
 use eggs_machine::table::{after, prefix_end};

@@ -1,6 +1,7 @@
 //! AddMarker: a key without an object gets a delete marker, which is a dead entry that owns an empty file.
 //!
-//! Its interval is empty, so no instant shows it (SH-29). No living name changes, and neither do the times of the directory.
+//! Its interval is empty, so no instant shows it (SH-29). No living name changes, and neither do the times of
+//! the directory.
 
 use eggs_proto::names::other_of_key;
 use eggs_proto::{InodeType, ServiceError, ShardError, TransactionId, pb};

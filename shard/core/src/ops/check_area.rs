@@ -11,7 +11,8 @@ use crate::context::Context;
 use crate::departed;
 use crate::schema::{self, Key};
 
-/// Opens a file whose lenders are all in the area, or reports it. `place` is its directory and name, if they are known.
+/// Opens a file whose lenders are all in the area, or reports it. `place` is its directory and name, if they
+/// are known.
 pub(super) fn file(
     context: &mut Context<'_, '_>,
     (file, row): (InodeId, &pb::FileRow),

@@ -1,8 +1,8 @@
-//! Collect: dead edges of one directory go that nothing keeps any more, with the files and the empty directories of this shard that
-//! they own.
+//! Collect: dead edges of one directory go that nothing keeps any more, with the files and the empty
+//! directories of this shard that they own.
 //!
-//! The collector says what is due; what must not go whatever it says is checked here (GC-2, GC-4, GC-5, GC-7), and left out. Inodes of
-//! other shards take a transaction, and so do directories below level 3.
+//! The collector says what is due; what must not go whatever it says is checked here (GC-2, GC-4, GC-5,
+//! GC-7), and left out. Inodes of other shards take a transaction, and so do directories below level 3.
 
 use eggs_machine::TableError;
 use eggs_proto::limits::{BATCH_OPS_MAX, LEVEL_DRIVES, LEVEL_NEEDS, LEVEL_PLACEHOLDERS};
@@ -74,8 +74,8 @@ fn collect(
     Ok(Fate::Removed)
 }
 
-/// SH-26. A transaction that removes, undeletes or purges the directory locks it with its first step, and fails there if it is gone.
-/// A removed directory has no living entries (SH-4).
+/// SH-26. A transaction that removes, undeletes or purges the directory locks it with its first step, and
+/// fails there if it is gone. A removed directory has no living entries (SH-4).
 fn may_collect_directory(context: &Context<'_, '_>, directory: InodeId) -> Result<bool, TableError> {
     if context.meta().level < LEVEL_PLACEHOLDERS {
         return Ok(false);

@@ -1,6 +1,7 @@
 //! CollectAttributes: one step in removing archived attributes that no snapshot has ([`archive`]).
 //!
-//! It takes only what was replaced a grace before the collector read the snapshots, so it is safe however late it arrives (GC-5).
+//! It takes only what was replaced a grace before the collector read the snapshots, so it is safe however
+//! late it arrives (GC-5).
 
 use eggs_proto::{Time, pb};
 

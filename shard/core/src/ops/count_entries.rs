@@ -1,5 +1,6 @@
-//! CountEntries: one step in counting the entries that a directory got below level 3, first the living ones and then the dead. An entry
-//! says itself whether it is counted, so other operations need not know how far this has come.
+//! CountEntries: one step in counting the entries that a directory got below level 3, first the living ones
+//! and then the dead. An entry says itself whether it is counted, so other operations need not know how far
+//! this has come.
 //!
 //! In an anchor, the step marks the next links as unpropagated.
 

@@ -1,7 +1,9 @@
-//! CountSpans: one step in counting all spans again ([`crate::shapes`]). The first steps delete the old counts, and the others go
-//! through the inodes in the order of their ids. Meanwhile other operations count what they do to the files that were reached (SH-24).
+//! CountSpans: one step in counting all spans again ([`crate::shapes`]). The first steps delete the old
+//! counts, and the others go through the inodes in the order of their ids. Meanwhile other operations count
+//! what they do to the files that were reached (SH-24).
 //!
-//! Directories come first in that order. Those that got a policy below level 3 get their P rows on the way (SH-24).
+//! Directories come first in that order. Those that got a policy below level 3 get their P rows on the way
+//! (SH-24).
 
 use eggs_machine::table::{after, prefix_end};
 use eggs_machine::{Table, TableError};

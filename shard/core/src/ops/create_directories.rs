@@ -1,5 +1,5 @@
-//! CreateDirectories, a step: a directory that no edge leads to yet, in it the directory of the first name, in that the
-//! one of the next, and so on: all on this shard, so it takes one write, however many there are.
+//! CreateDirectories, a step: a directory that no edge leads to yet, in it the directory of the first name,
+//! in that the one of the next, and so on: all on this shard, so it takes one write, however many there are.
 //! Undo, DiscardDirectories: they go, as if they had never been.
 
 use bytes::Bytes;
@@ -28,7 +28,8 @@ pub(crate) struct Last {
     pub more: pb::MoreAttributes,
 }
 
-/// Makes a directory, in it the directory of the first name, and so on. Returns the first; no name leads to it yet.
+/// Makes a directory, in it the directory of the first name, and so on. Returns the first; no name leads to
+/// it yet.
 pub(crate) fn make_all(
     context: &mut Context<'_, '_>,
     (owner, areas): (u64, &[u64]),

@@ -1,7 +1,8 @@
-//! DropVersion: an entry stops being a version of its key, and the newest one that is left may live again in the same step (SH-30).
+//! DropVersion: an entry stops being a version of its key, and the newest one that is left may live again in
+//! the same step (SH-30).
 //!
-//! The dropped entry stays in the dead map, so the past does not change. The writer finds the newest version, because that can take
-//! any number of rows. The shard checks in a few rows that the writer is still right.
+//! The dropped entry stays in the dead map, so the past does not change. The writer finds the newest version,
+//! because that can take any number of rows. The shard checks in a few rows that the writer is still right.
 
 use eggs_machine::table::after;
 use eggs_machine::{Table, TableError};
@@ -15,7 +16,8 @@ use crate::ops::undelete;
 use crate::versions::{self, Version, is_same_key};
 use crate::{departed, key_states, schema};
 
-/// Deaths of a name that are read to find one that the writer has missed. Only those that may be hidden from it are passed over.
+/// Deaths of a name that are read to find one that the writer has missed. Only those that may be hidden from
+/// it are passed over.
 const DEATHS_READ: usize = 64;
 
 pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::DropVersion) -> Answer {
@@ -102,7 +104,8 @@ fn keeps_object(
     Ok(false)
 }
 
-/// Refuses a writer that has missed a death. What left the directory before a grant is hidden from some writers (AR-6), and does not count.
+/// Refuses a writer that has missed a death. What left the directory before a grant is hidden from some
+/// writers (AR-6), and does not count.
 fn check_seen(
     context: &Context<'_, '_>,
     (directory, row): (InodeId, &pb::DirectoryRow),

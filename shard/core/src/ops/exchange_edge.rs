@@ -1,5 +1,5 @@
-//! ExchangeEdge, a step: a name leads to another inode from now on, which was elsewhere until now; the one it led to goes
-//! there.
+//! ExchangeEdge, a step: a name leads to another inode from now on, which was elsewhere until now; the one it
+//! led to goes there.
 
 use eggs_proto::{ServiceError, ShardError, TransactionId, pb};
 

@@ -13,7 +13,8 @@ use crate::schema::{self, Key};
 /// Rows one command looks at: it goes round the table from call to call.
 pub(crate) const ROWS_MAX: usize = 1024;
 
-/// The rows that a command looks at after one that ended with the file `last` (0: the first, or one that reached the end).
+/// The rows that a command looks at after one that ended with the file `last` (0: the first, or one that
+/// reached the end).
 pub(crate) fn next_rows(view: &dyn Table, last: u64) -> Result<Vec<Row>, TableError> {
     let from = if last == 0 { vec![schema::EDEN] } else { after(&schema::eden_key(InodeId(last))) };
     view.page(&from, &first_deferred_key(), ROWS_MAX)

@@ -1,5 +1,6 @@
-//! ForgetGarbage: blocks of expired eden files are erased, which the leader has verified; what lists them lists them no more.
-//! So it is with returned loans. An eden file of which nothing is left goes. Objects that must wait for long are deferred.
+//! ForgetGarbage: blocks of expired eden files are erased, which the leader has verified; what lists them
+//! lists them no more. So it is with returned loans. An eden file of which nothing is left goes. Objects that
+//! must wait for long are deferred.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,9 @@
-//! HardLink: a file of this shard gets another name ([`crate::links`]). MarkLink: a link's name on another shard has come or gone.
+//! HardLink: a file of this shard gets another name ([`crate::links`]). MarkLink: a link's name on another
+//! shard has come or gone.
 //!
-//! A link for a directory of another shard begins as a *stub*: a dead entry of the anchor, which the client undeletes there. So the
-//! coordinator needs no new transaction, and a client that ends in between leaves only a dead entry.
+//! A link for a directory of another shard begins as a *stub*: a dead entry of the anchor, which the client
+//! undeletes there. So the coordinator needs no new transaction, and a client that ends in between leaves
+//! only a dead entry.
 
 use eggs_machine::Table;
 use eggs_proto::limits::LEVEL_NEEDS;
@@ -93,7 +95,8 @@ fn first_link(
     Ok((anchor, row))
 }
 
-/// Makes a link, and counts it as named in the row of its anchor. It has the type of `file`, so that a walk stops at a symlink.
+/// Makes a link, and counts it as named in the row of its anchor. It has the type of `file`, so that a walk
+/// stops at a symlink.
 fn new_link(
     context: &mut Context<'_, '_>,
     file: InodeId,

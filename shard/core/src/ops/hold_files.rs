@@ -1,7 +1,7 @@
 //! HoldFiles: a client uses these files, which may have lost their names.
 //!
-//! With a holder, neither a purge nor the collector takes them until the holder releases them or falls silent (GC-12). Without one,
-//! nothing can release them, so only the collector leaves them, for an hour (GC-4).
+//! With a holder, neither a purge nor the collector takes them until the holder releases them or falls silent
+//! (GC-12). Without one, nothing can release them, so only the collector leaves them, for an hour (GC-4).
 
 use eggs_proto::limits::{BATCH_OPS_MAX, HOLD, IN_USE};
 use eggs_proto::{ServiceError, ShardError, Time, pb};

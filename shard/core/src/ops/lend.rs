@@ -1,4 +1,5 @@
-//! Lend: published files of this shard get loans for files of other shards. fsck also makes lost loans again with it.
+//! Lend: published files of this shard get loans for files of other shards. fsck also makes lost loans again
+//! with it.
 
 use eggs_proto::{InodeId, pb};
 

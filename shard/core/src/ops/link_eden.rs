@@ -1,7 +1,8 @@
 //! LinkEden: publishes a file under a name; the span in progress is certified in the same step.
 //!
-//! A file can be *parked* instead: it gets no name, and lends its contents to a new eden file of its writer. So the writer can read it and
-//! borrow from it, whatever happens to directories, and it becomes garbage when the writer is gone.
+//! A file can be *parked* instead: it gets no name, and lends its contents to a new eden file of its writer.
+//! So the writer can read it and borrow from it, whatever happens to directories, and it becomes garbage when
+//! the writer is gone.
 
 use bytes::Bytes;
 use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, TransactionId, pb};

@@ -39,7 +39,8 @@ fn replaced_directory(
     Ok(edge)
 }
 
-/// The target; one of this shard must exist (SH-3). A directory may be locked by the transaction, which revived it.
+/// The target; one of this shard must exist (SH-3). A directory may be locked by the transaction, which
+/// revived it.
 pub(crate) fn target(
     context: &Context<'_, '_>,
     id: u64,

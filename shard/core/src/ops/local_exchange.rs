@@ -1,4 +1,5 @@
-//! LocalExchange: names in two directories of this shard come to lead to each other's file or symlink, in one step.
+//! LocalExchange: names in two directories of this shard come to lead to each other's file or symlink, in one
+//! step.
 
 use eggs_proto::{TransactionId, pb};
 

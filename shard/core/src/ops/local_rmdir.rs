@@ -1,9 +1,11 @@
 //! LocalRmdir: an empty directory on its parent's shard goes, in one step.
 //!
-//! A transaction of the coordinator may be at work on the directory. Its steps must not be refused, and its caller may have been
-//! answered before it is over. So the answer is Locked in three cases where the rows alone would say something else:
+//! A transaction of the coordinator may be at work on the directory. Its steps must not be refused, and its
+//! caller may have been answered before it is over. So the answer is Locked in three cases where the rows
+//! alone would say something else:
 //! - The directory is locked.
-//! - All of its entries are locked. They may have been moved away already; and it has to stay until they are unlinked.
+//! - All of its entries are locked. They may have been moved away already; and it has to stay until they are
+//!   unlinked.
 //! - Another directory owns it. It was moved here, and that is still to be set.
 
 use eggs_proto::{InodeId, ServiceError, ShardError, TransactionId, pb};

@@ -1,6 +1,6 @@
-//! LockDeadEdge, a step: the target of a dead edge, which owns it, is to live in another directory; nobody else brings it
-//! back or purges it meanwhile.
-//! FreeDeadEdge ends it: the target lives, so that the edge does not own it any more, or (undo) it does not.
+//! LockDeadEdge, a step: the target of a dead edge, which owns it, is to live in another directory; nobody
+//! else brings it back or purges it meanwhile. FreeDeadEdge ends it: the target lives, so that the edge does
+//! not own it any more, or (undo) it does not.
 
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, TransactionId, pb};
 

@@ -1,6 +1,6 @@
-//! LockDirectory, a step: an empty directory is to be removed; nothing can be put into it, and it cannot be changed.
-//! Or it is removed already and is to be purged: then it must not have dead entries either.
-//! Undo, UnlockDirectory. That also ends the lock of a directory that was revived.
+//! LockDirectory, a step: an empty directory is to be removed; nothing can be put into it, and it cannot be
+//! changed. Or it is removed already and is to be purged: then it must not have dead entries either. Undo,
+//! UnlockDirectory. That also ends the lock of a directory that was revived.
 
 use eggs_proto::{InodeId, ServiceError, ShardError, pb};
 

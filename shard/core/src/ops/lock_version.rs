@@ -1,4 +1,5 @@
-//! LockVersion: a version gets an object lock or a legal hold (SH-31, ADR 0081). The leader has asked the registry ([`crate::object_lock`]).
+//! LockVersion: a version gets an object lock or a legal hold (SH-31, ADR 0081). The leader has asked the
+//! registry ([`crate::object_lock`]).
 
 use eggs_proto::text::utc_minute;
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, pb};

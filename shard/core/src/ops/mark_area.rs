@@ -1,9 +1,11 @@
 //! MarkArea: one step in marking a tree as an area, or in taking the marks off again (ADR 0055).
 //!
-//! A directory is marked before its entries are looked at. From then on nothing leaves it for a directory without the mark, so what it has
-//! may be marked at any later time (AR-1). Only a locked entry may be on its way out already.
+//! A directory is marked before its entries are looked at. From then on nothing leaves it for a directory
+//! without the mark, so what it has may be marked at any later time (AR-1). Only a locked entry may be on its
+//! way out already.
 //!
-//! It is cleared after all that is below it, because from then on its entries can leave the tree, with whatever marks they have.
+//! It is cleared after all that is below it, because from then on its entries can leave the tree, with
+//! whatever marks they have.
 
 use bytes::Bytes;
 use eggs_machine::table::{after, prefix_end};

@@ -1,6 +1,7 @@
-//! PlaceReplacements: copies of some blocks of a span are placed elsewhere. They are an eden file's, as everything that is
-//! being written is, until SwapBlocks makes them the span's. The span is a published file's or that of a file in writing, whose
-//! writer notices nothing: a disk can be emptied without waiting for writers.
+//! PlaceReplacements: copies of some blocks of a span are placed elsewhere. They are an eden file's, as
+//! everything that is being written is, until SwapBlocks makes them the span's. The span is a published
+//! file's or that of a file in writing, whose writer notices nothing: a disk can be emptied without waiting
+//! for writers.
 
 use eggs_machine::Table;
 use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, ShardId, pb};

@@ -1,8 +1,9 @@
 //! CountIn, TellTotals and Told: the janitor carries totals from inodes to their directories, up to the root.
 //!
-//! Totals are absolute and have a version, so each of these may be repeated or come late (TO-3). A directory that receives totals does not become
-//! unpropagated: the inode that has changed stays so until the totals of the root include the change (TO-2). The exception is a child that was
-//! awaited, since a reader may have listed the shard of that child before it had a mark.
+//! Totals are absolute and have a version, so each of these may be repeated or come late (TO-3). A directory
+//! that receives totals does not become unpropagated: the inode that has changed stays so until the totals of
+//! the root include the change (TO-2). The exception is a child that was awaited, since a reader may have
+//! listed the shard of that child before it had a mark.
 
 use eggs_machine::Table;
 use eggs_proto::pb::write_result::Result as Reply;
@@ -53,7 +54,8 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: pb::TellTotals) -> Answer
     }
 
     let row = context.child(directory, child)?.filter(|_| !directory.is_anchor());
-    // A locked entry has no row. So that readers find it, its change counts as one of the directory's own names.
+    // A locked entry has no row. So that readers find it, its change counts as one of the directory's own
+    // names.
     let is_own = !child.is_directory() || row.is_none();
     let now = context.time.0;
     let totals = report.totals.unwrap_or_default();

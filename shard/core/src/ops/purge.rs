@@ -1,5 +1,5 @@
-//! Purge: a dead edge goes for good, and the file it owns with it. PurgeDeadEdge, a step, takes an edge that owns its
-//! target; the transaction purges the target next.
+//! Purge: a dead edge goes for good, and the file it owns with it. PurgeDeadEdge, a step, takes an edge that
+//! owns its target; the transaction purges the target next.
 //!
 //! The directory may be removed. What lives is never touched: a dead edge owns nothing that lives (SH-16).
 
@@ -39,7 +39,8 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::Purge) -> Answer {
     done()
 }
 
-/// GC-12. The client has checked this, but a program may have opened the file since, and clients up to 0.3.0 do not check.
+/// GC-12. The client has checked this, but a program may have opened the file since, and clients up to 0.3.0
+/// do not check.
 fn check_unused(context: &Context<'_, '_>, file: InodeId) -> Result<(), Stop> {
     let row: Option<pb::FileRow> = schema::get(&*context.tx, &schema::file_key(file))?;
     if row.is_some_and(|row| hold_files::in_use_until(&row.uses) > context.time.0) {

@@ -1,5 +1,5 @@
-//! PurgeDirectory, a step: a removed directory that the transaction has locked without any entry, and that no edge owns any
-//! more, goes for good.
+//! PurgeDirectory, a step: a removed directory that the transaction has locked without any entry, and that no
+//! edge owns any more, goes for good.
 
 use eggs_proto::{ServiceError, ShardError, pb};
 

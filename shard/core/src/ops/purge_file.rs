@@ -1,7 +1,8 @@
 //! PurgeFile, a step: a file or symlink that no edge owns any more goes for good.
 //!
-//! It becomes what a writer who died leaves behind: an expired eden file, which lists its blocks until they are erased.
-//! One without blocks is gone at once. One with loans stays, nameless, until the last of them ends (LN-1).
+//! It becomes what a writer who died leaves behind: an expired eden file, which lists its blocks until they
+//! are erased. One without blocks is gone at once. One with loans stays, nameless, until the last of them
+//! ends (LN-1).
 
 use bytes::Bytes;
 use eggs_machine::{Table, TableError};

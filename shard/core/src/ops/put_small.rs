@@ -1,4 +1,5 @@
-//! PutSmall: creates, fills and links a small file or a symlink in one step, or makes a pipe, socket, device or placeholder.
+//! PutSmall: creates, fills and links a small file or a symlink in one step, or makes a pipe, socket, device
+//! or placeholder.
 
 use eggs_proto::limits::{INLINE_BYTES_MAX, PATH_BYTES_MAX};
 use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, SpecialFile, TransactionId, pb};

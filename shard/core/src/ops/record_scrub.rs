@@ -1,4 +1,5 @@
-//! RecordScrub: every block of these files was looked at and was right. Files that were purged meanwhile are left out.
+//! RecordScrub: every block of these files was looked at and was right. Files that were purged meanwhile are
+//! left out.
 
 use eggs_proto::limits::PAGE_ENTRIES_MAX;
 use eggs_proto::{ServiceError, ShardError, pb};

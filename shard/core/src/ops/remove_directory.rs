@@ -1,4 +1,5 @@
-//! RemoveDirectory, a step: a directory that the transaction has locked, and whose name is gone, loses its owner.
+//! RemoveDirectory, a step: a directory that the transaction has locked, and whose name is gone, loses its
+//! owner.
 
 use eggs_proto::{ServiceError, ShardError, pb};
 

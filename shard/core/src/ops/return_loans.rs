@@ -1,4 +1,5 @@
-//! ReturnLoans: ends loans, and purges the nameless files that have no others. TrustLoans: a shard that may have lost loans purges again.
+//! ReturnLoans: ends loans, and purges the nameless files that have no others. TrustLoans: a shard that may
+//! have lost loans purges again.
 
 use eggs_proto::{InodeId, ServiceError, ShardError, pb};
 

@@ -1,5 +1,5 @@
-//! ReviveDirectory, a step: a removed directory gets an owner again, as it was but for that. It is locked, as no name leads
-//! to it yet: nobody who remembers it can put anything into it. Undo: RemoveDirectory.
+//! ReviveDirectory, a step: a removed directory gets an owner again, as it was but for that. It is locked, as
+//! no name leads to it yet: nobody who remembers it can put anything into it. Undo: RemoveDirectory.
 
 use eggs_proto::{InodeId, ServiceError, ShardError, pb};
 

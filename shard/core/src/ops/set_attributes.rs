@@ -1,4 +1,5 @@
-//! SetAttributes: of a directory, file or symlink. Contents never change. What the attributes were is kept ([`crate::past`]).
+//! SetAttributes: of a directory, file or symlink. Contents never change. What the attributes were is kept
+//! ([`crate::past`]).
 
 use eggs_machine::TableError;
 use eggs_proto::limits::LEVEL_NEEDS;
@@ -61,8 +62,8 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: pb::SetAttributes) -> Ans
     done()
 }
 
-/// Stores what readers have seen of a [stamped record](xattr_alias), before the time or the record changes. Otherwise `touch` would
-/// end notes that hold, and a new record would bring back those that do not.
+/// Stores what readers have seen of a [stamped record](xattr_alias), before the time or the record changes.
+/// Otherwise `touch` would end notes that hold, and a new record would bring back those that do not.
 fn settle_record(row: &mut pb::FileRow, op: &pb::SetAttributes) {
     let mtime = Time(row.mtime);
     let mut all = pairs(&row.xattrs);

@@ -1,4 +1,5 @@
-//! SetLevel: from here on the group does what this level can do. Its leader writes it, when all stores can ([`crate::level`]).
+//! SetLevel: from here on the group does what this level can do. Its leader writes it, when all stores can
+//! ([`crate::level`]).
 
 use eggs_machine::TableError;
 use eggs_proto::limits::{LEVEL_LOANS, LEVEL_NEEDS, LEVEL_PAST, LEVEL_PLACEHOLDERS};
@@ -37,7 +38,8 @@ fn keep(context: &mut Context<'_, '_>, keep_ns: u64) -> Result<(), TableError> {
         let kept = pb::Kept { keep_ns: Some(keep_ns), ..pb::Kept::default() };
         policies.snapshot = retention::to_snapshot(&kept);
         policies.retention = Some(pb::Retention { kept: Some(kept), ..Default::default() });
-        // A cluster that 0.2.0 founded has come here with level 2, and may have readers that do not know pieces.
+        // A cluster that 0.2.0 founded has come here with level 2, and may have readers that do not know
+        // pieces.
         if context.meta().level >= LEVEL_LOANS {
             policy::set_share(&mut policies, Some(true));
         }

@@ -38,7 +38,8 @@ pub(crate) fn leave(context: &Context<'_, '_>, row: &mut pb::DirectoryRow) {
     let until = context.time.0;
     row.was_in.retain(|was| was.directory != directory);
     if row.was_in.len() >= FORMER_PARENTS_MAX {
-        // Which directories the oldest were is forgotten. That there were some is not: the collector has to leave what they keep.
+        // Which directories the oldest were is forgotten. That there were some is not: the collector has to
+        // leave what they keep.
         row.was_in.remove(0);
         if let Some(oldest) = row.was_in.first_mut() {
             oldest.directory = 0;

@@ -1,5 +1,5 @@
-//! SetPolicy: one policy of a directory, or inherit it again. How long the past is kept is said by SetRetention; programs of
-//! 0.1.0 say it here.
+//! SetPolicy: one policy of a directory, or inherit it again. How long the past is kept is said by
+//! SetRetention; programs of 0.1.0 say it here.
 
 use eggs_proto::retention::{self, Word};
 use eggs_proto::{ServiceError, ShardError, pb, policy};

@@ -1,4 +1,5 @@
-//! SetQuota: limits what lives below a directory. The quota is inherited with the policies, and [`crate::quota`] holds it.
+//! SetQuota: limits what lives below a directory. The quota is inherited with the policies, and
+//! [`crate::quota`] holds it.
 
 use eggs_proto::{pb, totals};
 

@@ -1,4 +1,5 @@
-//! SetRetention: how long the past, the versions and the files of a directory are kept. Words that are not named stay as they are.
+//! SetRetention: how long the past, the versions and the files of a directory are kept. Words that are not
+//! named stay as they are.
 
 use eggs_proto::pb::VersioningChange;
 use eggs_proto::retention::{self, LOCKED, Lifetime, Word};
@@ -38,8 +39,8 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::SetRetention) -> Ans
     done()
 }
 
-/// Changes `versioning` in a policy whose other words are changed already. A directory with `object-lock` has it on itself, so no change
-/// above ends it.
+/// Changes `versioning` in a policy whose other words are changed already. A directory with `object-lock` has
+/// it on itself, so no change above ends it.
 fn with_versioning(
     mut own: pb::Retention,
     op: &pb::SetRetention,

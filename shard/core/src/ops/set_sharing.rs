@@ -1,4 +1,5 @@
-//! SetSharing: the policy `share` of a directory. Writers follow it, as they do the other policies on how files are stored.
+//! SetSharing: the policy `share` of a directory. Writers follow it, as they do the other policies on how
+//! files are stored.
 
 use eggs_proto::{pb, policy};
 

@@ -1,6 +1,8 @@
-//! SetSuccessor: notes which directory has the settings of this one now (ADR 0058). A writer may remove one that has a successor.
+//! SetSuccessor: notes which directory has the settings of this one now (ADR 0058). A writer may remove one
+//! that has a successor.
 //!
-//! The successor's own history must not end sooner because a writer has published it. So its former retention can be extended.
+//! The successor's own history must not end sooner because a writer has published it. So its former retention
+//! can be extended.
 
 use eggs_proto::{InodeId, ServiceError, ShardError, pb, retention};
 

@@ -1,5 +1,5 @@
-//! SettleEdge, a step: a name that the transaction has locked leads to another inode as of the instant at which the
-//! other name was given to what it led to; it is unlocked.
+//! SettleEdge, a step: a name that the transaction has locked leads to another inode as of the instant at
+//! which the other name was given to what it led to; it is unlocked.
 
 use eggs_proto::{ServiceError, ShardError, Time, TransactionId, pb};
 

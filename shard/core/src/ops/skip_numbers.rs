@@ -1,8 +1,10 @@
-//! SkipNumbers: the shard continues with the only copy that was left. What the lost ones had given out is not known here, and may
-//! stand in other shards, on disks and in programs, so new ids begin far behind. Loans may be lost as well (LN-1).
+//! SkipNumbers: the shard continues with the only copy that was left. What the lost ones had given out is not
+//! known here, and may stand in other shards, on disks and in programs, so new ids begin far behind. Loans
+//! may be lost as well (LN-1).
 //!
-//! A restore skips numbers, too (BK-4). That holds at every level: the backup may be from just before the shard was raised, and the only
-//! replica that applies the command is the restored one. Ids of leases are instants, so they need no gap.
+//! A restore skips numbers, too (BK-4). That holds at every level: the backup may be from just before the
+//! shard was raised, and the only replica that applies the command is the restored one. Ids of leases are
+//! instants, so they need no gap.
 
 use eggs_machine::{Table, TableError};
 use eggs_proto::limits::{DIRECTORIES_SKIPPED_BY_RESTORE, LEVEL_LOANS, NUMBER_END};
@@ -32,7 +34,8 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::SkipNumbers) -> Answ
     done()
 }
 
-/// The ids of blocks that a restore has just left out. The old cluster has given them to the blocks that it wrote after its backup.
+/// The ids of blocks that a restore has just left out. The old cluster has given them to the blocks that it
+/// wrote after its backup.
 ///
 /// # Errors
 /// If the state cannot be read.

@@ -1,7 +1,7 @@
 //! StartEden: begins a file in the shard of a directory; with a span, also places its first one.
 //!
-//! What is to replace the contents of a published file has to be in that file's shard, which may have no directory: there the
-//! file stands for one.
+//! What is to replace the contents of a published file has to be in that file's shard, which may have no
+//! directory: there the file stands for one.
 
 use eggs_machine::Table;
 use eggs_proto::limits::LEVEL_NEEDS;

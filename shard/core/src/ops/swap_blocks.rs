@@ -1,8 +1,8 @@
-//! SwapBlocks: copies of blocks, proven to be where they were placed, take the place of those they copy. One step: before
-//! it the span has the old ones, after it the new ones, and the old ones are listed as garbage.
+//! SwapBlocks: copies of blocks, proven to be where they were placed, take the place of those they copy. One
+//! step: before it the span has the old ones, after it the new ones, and the old ones are listed as garbage.
 //!
-//! Refused when the blocks that were copied are not the span's any more (SH-18): then somebody else was quicker, or the
-//! contents were swapped, and what was copied here is garbage itself.
+//! Refused when the blocks that were copied are not the span's any more (SH-18): then somebody else was
+//! quicker, or the contents were swapped, and what was copied here is garbage itself.
 
 use eggs_proto::{ServiceError, ShardError, pb};
 

@@ -1,5 +1,6 @@
-//! SwapContents: the spans of an eden file take the place of a published file's, whose contents are the same. What the file
-//! had becomes the eden file's, which has no writer any more: its blocks and loans are garbage. A file with pieces becomes plain.
+//! SwapContents: the spans of an eden file take the place of a published file's, whose contents are the same.
+//! What the file had becomes the eden file's, which has no writer any more: its blocks and loans are garbage.
+//! A file with pieces becomes plain.
 
 use eggs_machine::{Row, TableError};
 use eggs_proto::limits::{LENDERS_MAX, LEVEL_LOANS, SWAP_SPANS_BEFORE_LOANS, SWAP_SPANS_MAX};

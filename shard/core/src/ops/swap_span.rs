@@ -1,6 +1,6 @@
-//! SwapSpan: a span on disks gets a copy in a bucket, a span that is in both loses one of them, or a span in a bucket returns to the disks.
-//! Or a fitted span gets another layout.
-//! What it loses becomes the garbage of an eden file. It never loses its last set of blocks, and gets blocks only with their proofs (TI-1).
+//! SwapSpan: a span on disks gets a copy in a bucket, a span that is in both loses one of them, or a span in
+//! a bucket returns to the disks. Or a fitted span gets another layout. What it loses becomes the garbage of
+//! an eden file. It never loses its last set of blocks, and gets blocks only with their proofs (TI-1).
 
 use eggs_machine::TableError;
 use eggs_proto::limits::CLASS_CLOUD;

@@ -1,5 +1,5 @@
-//! TakeNumbers: numbers that nobody else gets, for files that a program handles before the cluster knows them. One shard gives
-//! them all.
+//! TakeNumbers: numbers that nobody else gets, for files that a program handles before the cluster knows
+//! them. One shard gives them all.
 
 use eggs_proto::limits::{NUMBER_END, NUMBERS_TAKEN};
 use eggs_proto::{ServiceError, ShardError, ShardId, pb};

@@ -1,5 +1,5 @@
-//! Visited: the collector has looked at the dead entries of a directory, and says when it looks again. Or it has seen that
-//! former parents of the directory keep nothing any more, so that they can be forgotten.
+//! Visited: the collector has looked at the dead entries of a directory, and says when it looks again. Or it
+//! has seen that former parents of the directory keep nothing any more, so that they can be forgotten.
 
 use eggs_proto::{Time, pb};
 

@@ -1,11 +1,13 @@
-//! Attributes that are too old for the A table, and that a snapshot may have: the tables `a`, `x` and `g` (SH-20).
+//! Attributes that are too old for the A table, and that a snapshot may have: the tables `a`, `x` and `g`
+//! (SH-20).
 //!
-//! A snapshot can be made for an instant that has passed, so every change stays for the grace, as a dead entry does (GC-5). Then the
-//! collector removes it unless a snapshot has it. An `a` row is complete, so a read takes one however many there are, and a removal
-//! touches no other.
+//! A snapshot can be made for an instant that has passed, so every change stays for the grace, as a dead
+//! entry does (GC-5). Then the collector removes it unless a snapshot has it. An `a` row is complete, so a
+//! read takes one however many there are, and a removal touches no other.
 //!
-//! Extended attributes are large and seldom change. So only a change of them gets an `x` row, which also serves the `a` rows before it.
-//! The collector sees the rows of an inode oldest first, and gives each row that it keeps an `x` row of its own.
+//! Extended attributes are large and seldom change. So only a change of them gets an `x` row, which also
+//! serves the `a` rows before it. The collector sees the rows of an inode oldest first, and gives each row
+//! that it keeps an `x` row of its own.
 
 use eggs_machine::table::prefix_end;
 use eggs_machine::{Row, Table, TableError};
@@ -62,7 +64,8 @@ impl Context<'_, '_> {
         self.put(schema::archive_visit_key(Time(next), inode, until), &pb::Done {})
     }
 
-    /// The extended attributes of an archived row. `None` if no snapshot has the row, or the inode was purged.
+    /// The extended attributes of an archived row. `None` if no snapshot has the row, or the inode was
+    /// purged.
     fn pinned_xattrs(
         &self,
         inode: InodeId,

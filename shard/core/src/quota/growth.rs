@@ -1,6 +1,7 @@
 //! What the operations of a write add under which quotas, by the leader's rows.
 //!
-//! The leader climbs from a directory to the first one above it that is of another shard. The registry knows the quotas from there on.
+//! The leader climbs from a directory to the first one above it that is of another shard. The registry knows
+//! the quotas from there on.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -59,9 +60,11 @@ pub(super) struct Survey<'a> {
     purse: &'a Purse,
     grants: Option<&'a [pb::Grant]>,
     places: BTreeMap<InodeId, Option<Place>>,
-    /// The files that earlier operations of a queue make. A queue stops at its first failure, so later ones can rely on them.
+    /// The files that earlier operations of a queue make. A queue stops at its first failure, so later ones
+    /// can rely on them.
     made: BTreeMap<InodeId, Amount>,
-    /// The names that earlier operations change. The rows do not say what these will lead to. It is known only after a queue's publication.
+    /// The names that earlier operations change. The rows do not say what these will lead to. It is known
+    /// only after a queue's publication.
     touched: BTreeMap<(u64, Bytes), Option<Amount>>,
     unknown_places: BTreeSet<InodeId>,
     unknown_sizes: BTreeSet<InodeId>,
@@ -269,7 +272,8 @@ impl<'a> Survey<'a> {
         Ok(())
     }
 
-    /// Charges a new file, or a new version for each name of a file with hard links. Returns the least parity that it must have.
+    /// Charges a new file, or a new version for each name of a file with hard links. Returns the least parity
+    /// that it must have.
     fn publish(
         &mut self,
         name: Name<'_>,
@@ -378,7 +382,8 @@ impl<'a> Survey<'a> {
         Ok(())
     }
 
-    /// Charges the directory of `to` for one half of an exchange. Each pair is a directory and the file that leaves it.
+    /// Charges the directory of `to` for one half of an exchange. Each pair is a directory and the file that
+    /// leaves it.
     fn exchange(&mut self, from: (u64, u64), to: (u64, u64), found: &mut Found) -> Result<(), TableError> {
         let quotas = self.entered(from.0, to.0, found)?;
         if !quotas.iter().any(pb::Quota::limits_growth) || from.1 == 0 {

@@ -1,8 +1,10 @@
-//! The credit of one host of shards: spare credit that all writes share, and reserves for the queues of holders.
+//! The credit of one host of shards: spare credit that all writes share, and reserves for the queues of
+//! holders.
 //!
-//! A holder confirms changes to programs before the shard has them, so these must not be refused (QU-4). It gets a hold under a quota only
-//! with a reserve, which its queue draws on once the registry denies credit. From then on its lease is *ending*: it gets no more holds,
-//! and the shell fails its `AwaitChange`, on which every holder stops confirming, sends its queue and ends the lease.
+//! A holder confirms changes to programs before the shard has them, so these must not be refused (QU-4). It
+//! gets a hold under a quota only with a reserve, which its queue draws on once the registry denies credit.
+//! From then on its lease is *ending*: it gets no more holds, and the shell fails its `AwaitChange`, on which
+//! every holder stops confirming, sends its queue and ends the lease.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -50,7 +52,8 @@ impl Credit {
     }
 }
 
-/// What the registry has answered for one write. No other write can take its credit, so large writes are not starved by small ones.
+/// What the registry has answered for one write. No other write can take its credit, so large writes are not
+/// starved by small ones.
 #[derive(Debug, Default)]
 pub struct Purse {
     credit: BTreeMap<u64, Credit>,
@@ -243,7 +246,8 @@ impl Spender {
         }
     }
 
-    /// The reserves that must be extended before a lease is renewed. If it names any, call [`Spender::extended`] afterwards.
+    /// The reserves that must be extended before a lease is renewed. If it names any, call
+    /// [`Spender::extended`] afterwards.
     pub fn renewing(&mut self, lease: u64, now: Time) -> Vec<pb::WantedCredit> {
         let Some(holder) = self.holders.get_mut(&lease) else { return Vec::new() };
         holder.seen_at = now;

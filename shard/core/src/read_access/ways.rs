@@ -1,7 +1,8 @@
-//! The ways of a caller with grants: the tops of its areas, and the directories that are or were above them (AR-3).
+//! The ways of a caller with grants: the tops of its areas, and the directories that are or were above them
+//! (AR-3).
 //!
-//! Such a directory may have millions of names, and the place at which a page ends would give one away. So its listing looks up only the
-//! names that lead on, which the C rows of its children have.
+//! Such a directory may have millions of names, and the place at which a page ends would give one away. So
+//! its listing looks up only the names that lead on, which the C rows of its children have.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +17,8 @@ use crate::list::list;
 use crate::read::page_limit;
 use crate::schema::{self, Key, ShardTable};
 
-/// Dead entries among which a listing of the past looks for former names: a few milliseconds. A walk finds any.
+/// Dead entries among which a listing of the past looks for former names: a few milliseconds. A walk finds
+/// any.
 const DEAD_ROWS_MAX: usize = 1 << 13;
 
 /// Whether a listing of the dead map looks for the directories that `publish` has replaced under one name.
@@ -38,8 +40,8 @@ impl<'a, T: Table + ?Sized + 'a> Sight<'a, '_, T> {
         Ok(self.has_ways() && !self.is_on_way(inode) && self.is_foreign(inode)?)
     }
 
-    /// Whether the caller may see an entry of a foreign directory. Before `publish` replaced it, the name of an area led to a directory
-    /// that the ways may lack. If another host has that one, it decides there.
+    /// Whether the caller may see an entry of a foreign directory. Before `publish` replaced it, the name of
+    /// an area led to a directory that the ways may lack. If another host has that one, it decides there.
     pub(super) fn leads_on(&self, directory: u64, name: &[u8], target: u64) -> Result<bool, TableError> {
         if self.is_on_way(target) {
             return Ok(true);
@@ -73,7 +75,8 @@ impl<'a, T: Table + ?Sized + 'a> Sight<'a, '_, T> {
         Ok(names)
     }
 
-    /// The one name that is asked for, if a directory of the ways has had it. A pass from before a `publish` lacks the one that has it now.
+    /// The one name that is asked for, if a directory of the ways has had it. A pass from before a `publish`
+    /// lacks the one that has it now.
     fn former_name(&self, shard: ShardId, op: &pb::List) -> Result<Option<Bytes>, Stop> {
         let Some([name]) = op.only.as_ref().map(|only| &only.names[..]) else { return Ok(None) };
         let deaths = pb::List {

@@ -1,7 +1,8 @@
 //! Which directories a command may change, as far as a shared hold covers them (HO-10).
 //!
-//! A hold covers the living names of a directory, and the attributes whose [home](super::home) it is. It does not cover dead entries,
-//! totals, spans, keys and locks, nor that an inode without a living name is purged. So the janitor's daily work recalls nothing.
+//! A hold covers the living names of a directory, and the attributes whose [home](super::home) it is. It does
+//! not cover dead entries, totals, spans, keys and locks, nor that an inode without a living name is purged.
+//! So the janitor's daily work recalls nothing.
 
 use std::collections::BTreeSet;
 
@@ -28,7 +29,8 @@ pub struct Changes {
     pub(super) has_homeless: bool,
     /// The files that it may change, or their anchors. Their links are given no home until it is applied.
     pub(super) files: BTreeSet<InodeId>,
-    /// It changes a link with a home through something else than its name. The writer cannot know which name to forget.
+    /// It changes a link with a home through something else than its name. The writer cannot know which name
+    /// to forget.
     pub(super) recalls_writer: bool,
 }
 
@@ -51,8 +53,8 @@ enum Subject<'a> {
     Count(u64, u64),
 }
 
-/// Finds what a command may change. An operation that names an inode outside the caller's areas is refused here already, so that it
-/// recalls nothing.
+/// Finds what a command may change. An operation that names an inode outside the caller's areas is refused
+/// here already, so that it recalls nothing.
 ///
 /// # Errors
 /// The state cannot be read.

@@ -1,7 +1,7 @@
 //! The commands of one shard that are proposed, and not known to be applied.
 //!
-//! A mark never depends on the task that waits for the command, which may be cancelled. It goes when a later command has landed, or when
-//! the leader has applied its whole log.
+//! A mark never depends on the task that waits for the command, which may be cancelled. It goes when a later
+//! command has landed, or when the leader has applied its whole log.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -28,8 +28,9 @@ pub(super) struct Flights {
 }
 
 impl Flights {
-    /// A command's look-ups have not seen the flights before it. What they have found may be on its way to any directory of a flight that
-    /// changes the place where they have looked, so the command gets those too. `None`: they are too many.
+    /// A command's look-ups have not seen the flights before it. What they have found may be on its way to
+    /// any directory of a flight that changes the place where they have looked, so the command gets those
+    /// too. `None`: they are too many.
     pub fn widen(&self, mut changes: Changes) -> Option<Changes> {
         let is_sure =
             !changes.has_homeless && changes.looked_at.iter().all(|id| !self.changing.contains_key(id));
@@ -82,12 +83,14 @@ impl Flights {
         }
     }
 
-    /// A flight may also rename a directory that an earlier one had yet to make. No look-up has found that, so its parent stands for it.
+    /// A flight may also rename a directory that an earlier one had yet to make. No look-up has found that,
+    /// so its parent stands for it.
     pub fn may_change(&self, directory: InodeId, parent: InodeId) -> bool {
         self.changing.contains_key(&directory) || self.searched.contains_key(&parent)
     }
 
-    /// A flight has recalled only the home that the file had when it was prepared. The file may have had none then, or no anchor.
+    /// A flight has recalled only the home that the file had when it was prepared. The file may have had none
+    /// then, or no anchor.
     pub fn may_change_file(&self, file: InodeId) -> bool {
         self.files.contains_key(&file)
     }

@@ -1,9 +1,11 @@
 //! Which directory's shared hold covers the attributes of an inode.
 //!
-//! A file's row names the directory in which it is counted, and every operation that moves the file within its shard updates that.
+//! A file's row names the directory in which it is counted, and every operation that moves the file within
+//! its shard updates that.
 //!
-//! A file with hard links changes through names in any directory. So a link has a home only while it is the file's one name, as after
-//! git has linked a new object and removed its first name. Versions in anchors have none.
+//! A file with hard links changes through names in any directory. So a link has a home only while it is the
+//! file's one name, as after git has linked a new object and removed its first name. Versions in anchors have
+//! none.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +15,8 @@ use eggs_proto::{InodeId, ShardId, pb};
 
 use crate::schema::{self, Key, ShardTable};
 
-/// The links of an anchor among which its one name is looked for. Dead names have links too, until they are purged.
+/// The links of an anchor among which its one name is looked for. Dead names have links too, until they are
+/// purged.
 const LINKS_MAX: usize = 8;
 
 /// Adds homes to an answer about the state that a shard had at one instant.

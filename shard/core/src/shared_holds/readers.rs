@@ -22,7 +22,8 @@ pub(super) struct Readers {
     holds: BTreeMap<(InodeId, u64), Hold>,
     /// The `held` and `recalled` of all readers.
     hold_count: usize,
-    /// Leases of earlier leaders whose readers have not acknowledged the session. They may hold any directory.
+    /// Leases of earlier leaders whose readers have not acknowledged the session. They may hold any
+    /// directory.
     inherited: BTreeSet<u64>,
     /// What earlier leaders have renewed has run out by then (HO-11).
     inherited_until: Duration,
@@ -45,7 +46,8 @@ struct Reader {
 
 #[derive(Debug, Default, Clone, Copy)]
 struct Hold {
-    /// Once it is recalled: the reader's `until` of that moment. Every later reply has the recall, so no renewal extends this.
+    /// Once it is recalled: the reader's `until` of that moment. Every later reply has the recall, so no
+    /// renewal extends this.
     ends_at: Option<Duration>,
     /// Since when a write waits for it.
     awaited_since: Option<Duration>,
@@ -220,7 +222,8 @@ impl Readers {
         Ok(pb::AwaitRecallReply { session: self.session, latest: reader.latest_recall, recalled })
     }
 
-    /// Recalls `directories` from all readers but `writer`. Returns when the last of those holds runs out, if any is still in force.
+    /// Recalls `directories` from all readers but `writer`. Returns when the last of those holds runs out, if
+    /// any is still in force.
     pub fn recall(
         &mut self,
         directories: &BTreeSet<InodeId>,

@@ -53,7 +53,8 @@ pub(crate) fn of_directory(inode: InodeId, row: &pb::DirectoryRow, tally: &pb::T
     }
 }
 
-/// Every link has the size of the present version. What the anchor keeps of the past counts once, with its first link.
+/// Every link has the size of the present version. What the anchor keeps of the past counts once, with its
+/// first link.
 fn of_link(view: &dyn Table, link: InodeId, anchor: InodeId) -> Result<Totals, TableError> {
     let size = read::attributes(view, link, Time::ZERO)?.map_or(0, |version| version.size);
     let living = Totals::of(link, size);
@@ -107,7 +108,8 @@ pub(crate) fn list_children(
     Ok(reply)
 }
 
-/// Lists the H rows of those wanted shards that `views` has. `is_idle` says of a shard that it has applied all that was proposed.
+/// Lists the H rows of those wanted shards that `views` has. `is_idle` says of a shard that it has applied
+/// all that was proposed.
 ///
 /// # Errors
 /// The state cannot be read.

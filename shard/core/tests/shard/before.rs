@@ -1,8 +1,9 @@
-//! SH-21: below level 2, commands leave the very bytes that 0.1.0 leaves. One replica that differs is no copy any more.
+//! SH-21: below level 2, commands leave the very bytes that 0.1.0 leaves. One replica that differs is no copy
+//! any more.
 //!
-//! `golden_0.1.0.txt` was computed by a model of 0.1.0's operations, written after its sources; the model also gives the rows of
-//! `golden.txt` that it covers, which 0.1.0 made itself. To have 0.1.0 confirm it, run this file there. It uses only what that
-//! version has, too. CHANGELOG.md names its commit:
+//! `golden_0.1.0.txt` was computed by a model of 0.1.0's operations, written after its sources; the model
+//! also gives the rows of `golden.txt` that it covers, which 0.1.0 made itself. To have 0.1.0 confirm it, run
+//! this file there. It uses only what that version has, too. CHANGELOG.md names its commit:
 //!
 //! ```text
 //! git worktree add ../0.1.0 COMMIT

@@ -1,4 +1,5 @@
-//! Collecting the past: what a shard removes when the collector says so, what it does not, and what it says of it afterwards.
+//! Collecting the past: what a shard removes when the collector says so, what it does not, and what it says
+//! of it afterwards.
 
 use eggs_proto::limits::{BATCH_OPS_MAX, LEVEL_PAST, LEVEL_PLACEHOLDERS, PINS_MAX};
 use eggs_proto::pb::shard_reply::Result as Reply;

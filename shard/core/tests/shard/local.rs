@@ -222,7 +222,8 @@ fn two_names_are_exchanged_at_one_instant() {
     shard.verify();
 }
 
-/// `rm -r` removes the files of a directory and the directory with one write. Whoever asks for it repeats what was locked.
+/// `rm -r` removes the files of a directory and the directory with one write. Whoever asks for it repeats
+/// what was locked.
 #[test]
 fn files_go_with_their_directory_unless_one_is_locked() {
     let mut shard = Shard::raised();

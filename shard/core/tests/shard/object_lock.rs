@@ -28,7 +28,8 @@ fn purge(directory: u64, death: &pb::Entry, removal: Option<pb::Removal>) -> Op 
     Op::Purge(pb::Purge { directory, name, died_at, target, owned: true, removal })
 }
 
-/// The operations that would take the file `f` from its living entry. `g` is beside it, and `h` is in `other`.
+/// The operations that would take the file `f` from its living entry. `g` is beside it, and `h` is in
+/// `other`.
 fn moves(directory: u64, other: u64, [f, g, h]: [u64; 3]) -> Vec<Op> {
     let name = || Bytes::from("f");
     let exchange = |(name, target): (&'static str, u64), (other_name, other_target): (&'static str, u64)| {

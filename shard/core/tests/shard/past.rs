@@ -1,4 +1,5 @@
-//! What a group can do from level 2 on, and that it does nothing of it before. The files in `past/` have the tests.
+//! What a group can do from level 2 on, and that it does nothing of it before. The files in `past/` have the
+//! tests.
 
 mod archive;
 mod attributes;

@@ -1,4 +1,5 @@
-//! Blocks and contents of published files are replaced: what a repair, a rebalance or a restripe does to a shard.
+//! Blocks and contents of published files are replaced: what a repair, a rebalance or a restripe does to a
+//! shard.
 
 use eggs_proto::pb::shard_reply::Result as Reply;
 use eggs_proto::pb::shard_request::Op as Read;

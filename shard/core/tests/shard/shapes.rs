@@ -1,4 +1,5 @@
-//! The counts of spans by shape are what the spans say, whatever happens to files, disks and the level (SH-24, SH-25).
+//! The counts of spans by shape are what the spans say, whatever happens to files, disks and the level
+//! (SH-24, SH-25).
 
 use std::collections::{BTreeMap, BTreeSet};
 

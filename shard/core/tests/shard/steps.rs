@@ -176,8 +176,8 @@ fn an_empty_directory_is_removed_and_takes_nothing_more() {
     shard.verify();
 }
 
-/// Whoever reads a name that a move has locked is told so, and what is known of the move decides; in the end the name
-/// has died when the move says.
+/// Whoever reads a name that a move has locked is told so, and what is known of the move decides; in the end
+/// the name has died when the move says.
 #[test]
 fn a_locked_name_is_what_became_of_the_move() {
     let mut shard = Shard::default();
@@ -363,8 +363,8 @@ fn times_of_steps_are_their_own() {
     assert!(matches!(results[0].result, Some(Answer::Link(_))));
 }
 
-/// Whoever reads a name that an exchange has locked is told so, and finds what the coordinator says it leads to; in the end
-/// it leads there since the instant at which the other name was given away.
+/// Whoever reads a name that an exchange has locked is told so, and finds what the coordinator says it leads
+/// to; in the end it leads there since the instant at which the other name was given away.
 #[test]
 fn a_locked_name_is_what_became_of_the_exchange() {
     let mut shard = Shard::default();

@@ -34,7 +34,8 @@ pub(crate) struct Watch {
     wanted: u64,
 }
 
-/// A problem as the registry keeps it. It is not refused: its text comes from a disk or a bucket, and a janitor without heartbeats is dead.
+/// A problem as the registry keeps it. It is not refused: its text comes from a disk or a bucket, and a
+/// janitor without heartbeats is dead.
 pub(crate) fn one_line(problem: &str) -> String {
     problem[..problem.floor_char_boundary(PROBLEM_BYTES_MAX)].replace(char::is_control, " ")
 }
@@ -71,8 +72,8 @@ impl Health {
         Ok(())
     }
 
-    /// Tells each janitor once of new settings, and the chosen one of the backups that others want. The answer to a heartbeat comes
-    /// sooner than the next map.
+    /// Tells each janitor once of new settings, and the chosen one of the backups that others want. The
+    /// answer to a heartbeat comes sooner than the next map.
     pub(crate) fn announce_backups(
         &mut self,
         view: &dyn Table,
@@ -124,7 +125,8 @@ impl Health {
     }
 }
 
-/// Replaces the times that go on in an idle cluster by what follows from them. So the map gets a new version when backups become late.
+/// Replaces the times that go on in an idle cluster by what follows from them. So the map gets a new version
+/// when backups become late.
 pub(crate) fn without_times(map: &mut pb::ClusterMapReply) {
     let is_overdue = are_overdue(map);
     let places = Backups::of(map).map(|backups| backups.places).unwrap_or_default();

@@ -1,7 +1,7 @@
 //! What a backup has of the registry (RG-38).
 //!
-//! A place writes these rows again whenever their digest changes. So the digest leaves out all that changes in an idle cluster, and
-//! a backup has such values as they were at the last real change.
+//! A place writes these rows again whenever their digest changes. So the digest leaves out all that changes
+//! in an idle cluster, and a backup has such values as they were at the last real change.
 
 use std::collections::BTreeSet;
 
@@ -138,7 +138,8 @@ fn whole(value: &Bytes) -> Result<Option<Kept>, TableError> {
     Ok(Some(Kept::whole(value.clone())))
 }
 
-/// A restore ends all passes, so it needs no list of removed users. Its cluster has other directories and leaders.
+/// A restore ends all passes, so it needs no list of removed users. Its cluster has other directories and
+/// leaders.
 fn meta(value: &Bytes) -> Result<Option<Kept>, TableError> {
     let row = pb::RegistryMetaRow {
         removed: Vec::new(),
@@ -200,8 +201,8 @@ fn pin(value: &Bytes) -> Result<Option<Kept>, TableError> {
     Ok((!pin.is_of_export()).then(|| Kept::whole(value.clone())))
 }
 
-/// Without its owner and its progress. Two things stay, because they protect its bucket: that it belongs to another cluster, and that it
-/// has been complete.
+/// Without its owner and its progress. Two things stay, because they protect its bucket: that it belongs to
+/// another cluster, and that it has been complete.
 fn export(value: &Bytes) -> Result<Option<Kept>, TableError> {
     let stored: pb::Export = decode(value, "export row")?;
     let is_foreign = stored.outcome() == pb::ExportOutcome::Foreign;
@@ -223,7 +224,8 @@ fn job(value: &Bytes) -> Result<Option<Kept>, TableError> {
     Ok(Some(Kept::of(&job, &job)))
 }
 
-/// The janitor finishes one that is running. One that waits has changed nothing, and nobody reads the result of one that is done.
+/// The janitor finishes one that is running. One that waits has changed nothing, and nobody reads the result
+/// of one that is done.
 fn handover(value: &Bytes) -> Result<Option<Kept>, TableError> {
     let handover: pb::Handover = decode(value, "handover row")?;
     let is_running = handover.state() == pb::HandoverState::HandoverRunning;

@@ -132,7 +132,8 @@ pub(crate) fn check_flags(view: &dyn Table, op: &pb::SetFlags) -> Result<(), Sto
     }
 }
 
-/// Notes that an admin has looked at a restored cluster, and gives up the backups that the restore has passed over.
+/// Notes that an admin has looked at a restored cluster, and gives up the backups that the restore has passed
+/// over.
 pub(crate) fn end_review(tx: &mut Tx<'_>, level: u32) -> Result<(), TableError> {
     let before = schema::backup_settings(tx)?;
     let mut settings = pb::BackupSettings { unreviewed: None, newer: None, ..before.clone() };
@@ -145,7 +146,8 @@ pub(crate) fn end_review(tx: &mut Tx<'_>, level: u32) -> Result<(), TableError> 
     Ok(())
 }
 
-/// At the switch to level 5: a restore that was reviewed earlier needs no second review for the old backups that a bucket still has.
+/// At the switch to level 5: a restore that was reviewed earlier needs no second review for the old backups
+/// that a bucket still has.
 pub(crate) fn keep_review(tx: &mut Tx<'_>, now: Time) -> Result<(), TableError> {
     let settings = schema::backup_settings(tx)?;
     if settings.restores > 0 && settings.unreviewed.is_none() && settings.superseded_until == 0 {

@@ -8,7 +8,8 @@ use eggs_proto::{BlockServiceId, Time, flags, pb};
 
 use crate::away;
 
-/// A bucket whose rounds fail is late after three of them. One whose round only takes long gets [`OVERDUE_AFTER`].
+/// A bucket whose rounds fail is late after three of them. One whose round only takes long gets
+/// [`OVERDUE_AFTER`].
 const FAILING_BUCKET_LATE_AFTER: Duration = Duration::from_secs(30 * 60);
 
 /// The backups of a cluster.
@@ -17,7 +18,8 @@ const FAILING_BUCKET_LATE_AFTER: Duration = Duration::from_secs(30 * 60);
 pub struct Backups {
     /// The disks by host and path, and then the bucket.
     pub places: Vec<Place>,
-    /// Whether a janitor has reported to this leader of the registry. If not, only the bucket is listed, and no age is known.
+    /// Whether a janitor has reported to this leader of the registry. If not, only the bucket is listed, and
+    /// no age is known.
     pub is_reported: bool,
     /// For how long no disk has got a backup, counted from the start of the janitor or the leader at most.
     pub stalled: Duration,

@@ -1,6 +1,7 @@
 //! Findings about backups.
 //!
-//! Nothing is found before a janitor has reported and has had some minutes. A cluster without a janitor has its own finding.
+//! Nothing is found before a janitor has reported and has had some minutes. A cluster without a janitor has
+//! its own finding.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -288,7 +288,8 @@ fn text(disks: &[&BlockServiceInfo], state: &str) -> String {
     format!("{} {state}: {}", count(disks.len() as u64, "disk", "disks"), places(disks))
 }
 
-/// `disk eggs1:/disks/0 is down`, `2 disks are down`. The error that the host reports is only in the long text.
+/// `disk eggs1:/disks/0 is down`, `2 disks are down`. The error that the host reports is only in the long
+/// text.
 pub(super) fn title(disks: &[&BlockServiceInfo], state: &str) -> String {
     let are_buckets = disks.iter().all(|info| flags::is_bucket(info.flags));
     let [disk] = disks else {

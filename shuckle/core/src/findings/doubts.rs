@@ -1,4 +1,5 @@
-//! Findings about a cluster in [doubt](eggs_proto::doubt). Each says what was seen, and has the command that ends it.
+//! Findings about a cluster in [doubt](eggs_proto::doubt). Each says what was seen, and has the command that
+//! ends it.
 
 use std::collections::BTreeMap;
 
@@ -57,7 +58,8 @@ fn of(map: &pb::ClusterMapReply, doubt: Doubt) -> Option<Finding> {
     let command = doubt.command();
     let settling = period(SETTLING.as_secs());
     let finding = match doubt {
-        // A store cannot tell such a leap from a long time without power, unless a time service confirms its clock.
+        // A store cannot tell such a leap from a long time without power, unless a time service confirms its
+        // clock.
         Doubt::Leap(seconds) if !is_plausible(seconds) && is_possible_gap(seconds) => {
             let advice = format!(
                 "if the clocks are right, run `{command}` now. {AGES}. If they are wrong, correct them. With a time service \

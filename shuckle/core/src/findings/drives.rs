@@ -30,7 +30,8 @@ pub(super) fn find(map: &pb::ClusterMapReply) -> Vec<Finding> {
 fn low_parity(map: &pb::ClusterMapReply, hardware: &Hardware) -> Option<Finding> {
     let lacks_disks =
         map.block_services.iter().any(|info| flags::is_intended(info.flags) && !flags::readable(info.flags));
-    // Spans that lack only a failure domain have the finding `Exposed` while they can be spread, and that of the host while it is away.
+    // Spans that lack only a failure domain have the finding `Exposed` while they can be spread, and that of
+    // the host while it is away.
     let is_told = |shape: &pb::Shape| {
         let is_away = !hardware.protection(shape.pool(), 0).survives_domain && lacks_disks;
         shape.spare_drives() >= hardware.goal(shape.pool()).parity
@@ -89,7 +90,8 @@ fn shortfall(lower: Protection, higher: Protection) -> String {
     }
 }
 
-/// Disks that were written off, if the others are too few for the target. Disks that are only down have their own finding.
+/// Disks that were written off, if the others are too few for the target. Disks that are only down have their
+/// own finding.
 fn written_off(map: &pb::ClusterMapReply, hardware: &Hardware) -> Option<Finding> {
     let gone = map.block_services.iter().filter(|info| flags::is_written_off(info.flags)).collect::<Vec<_>>();
     let pool = hardware.default_pool();
@@ -110,7 +112,8 @@ fn written_off(map: &pb::ClusterMapReply, hardware: &Hardware) -> Option<Finding
     Some(finding.with_title(disks::title(&gone, "written off, but needed")))
 }
 
-/// 0.5.0 closed disks for good after they had been away, and lowered the redundancy to what the others allowed.
+/// 0.5.0 closed disks for good after they had been away, and lowered the redundancy to what the others
+/// allowed.
 fn closed_before_upgrade(map: &pb::ClusterMapReply, hardware: &Hardware) -> Option<Finding> {
     let closed = map.block_services.iter().filter(|info| info.was_closed_before_upgrade).collect::<Vec<_>>();
     if closed.is_empty() {

@@ -1,6 +1,7 @@
 //! Findings about quotas that are nearly full, and about files without parity.
 //!
-//! Any writer can cause them. So they are notes, which leave the cluster healthy and the exit code of `doctor` 0.
+//! Any writer can cause them. So they are notes, which leave the cluster healthy and the exit code of
+//! `doctor` 0.
 
 use eggs_proto::pb;
 use eggs_proto::text::count;

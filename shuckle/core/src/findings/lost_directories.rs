@@ -1,4 +1,5 @@
-//! Findings about grants, access keys and mounts whose directories were removed, and about copies that have lost their follower.
+//! Findings about grants, access keys and mounts whose directories were removed, and about copies that have
+//! lost their follower.
 //!
 //! They leave the cluster healthy: no data is at risk, and any writer can cause them.
 
@@ -38,7 +39,8 @@ fn stopped_followers(paths: &pb::CountedPaths) -> Finding {
         .with_title(title)
 }
 
-/// The command takes the inode, because the path may lead to another directory now, or may not be the one that was removed.
+/// The command takes the inode, because the path may lead to another directory now, or may not be the one
+/// that was removed.
 pub(super) fn undelete_advice(inode: impl Display) -> String {
     format!("`eggsctl undelete -r --inode {inode} PATH`, where PATH is its old path or a free one")
 }

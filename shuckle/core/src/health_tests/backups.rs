@@ -78,7 +78,8 @@ impl Registry {
         map.version
     }
 
-    /// A heartbeat of the janitor `boot`, whose three disks are current up to `current_at`. Returns whether it should refresh its map.
+    /// A heartbeat of the janitor `boot`, whose three disks are current up to `current_at`. Returns whether
+    /// it should refresh its map.
     fn beat_janitor(&mut self, boot: u64, current_at: u64) -> bool {
         let place = |block_service| pb::BackupPlace {
             block_service,

@@ -5,8 +5,8 @@ use eggs_proto::limits::HEARTBEAT_INTERVAL;
 use super::*;
 
 impl Registry {
-    /// Heartbeats of the three hosts for a while. The coordinator's store on b says that it does not hear `unheard`, and the
-    /// hosts that are `away` say nothing. Returns all cuts that the map has had meanwhile.
+    /// Heartbeats of the three hosts for a while. The coordinator's store on b says that it does not hear
+    /// `unheard`, and the hosts that are `away` say nothing. Returns all cuts that the map has had meanwhile.
     fn cuts_during(&mut self, beats: u32, unheard: &[u64], away: &[&str]) -> BTreeSet<String> {
         let mut cuts = BTreeSet::new();
         for _ in 0..beats {

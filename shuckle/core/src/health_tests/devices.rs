@@ -10,8 +10,8 @@ const SECOND: u64 = 1_000_000_000;
 const NOW: u64 = 1000 * SECOND;
 const EVERYTHING: &str = "disks and the metadata are on one device";
 
-/// A cluster whose replicas and disks are on these devices, with spans of RS(4,2). Disk `n` has the id `n + 1`. With one replica, each disk
-/// is a failure domain; else the disks are dealt out to the hosts.
+/// A cluster whose replicas and disks are on these devices, with spans of RS(4,2). Disk `n` has the id
+/// `n + 1`. With one replica, each disk is a failure domain; else the disks are dealt out to the hosts.
 fn cluster(replicas: &[u64], disks: &[u64]) -> pb::ClusterMapReply {
     let hosts = replicas.len() as u64;
     let store = |(n, &device): (u64, &u64)| pb::StoreInfo {

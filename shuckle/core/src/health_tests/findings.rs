@@ -353,7 +353,8 @@ const FAULTS: &[Fault] = &[
         (map.block_services[0].io_errors, map.block_services[0].io_errors_overcome) = (2, 2);
     }),
     (Kind::SlowDisk, Healthy, "1 disk slow, with up to 80 ms for a write: b:/disks/01", |map| {
-        // The second is on a device that another disk shows to be quick, and the fourth is alone in its class.
+        // The second is on a device that another disk shows to be quick, and the fourth is alone in its
+        // class.
         let disks = [(80, 1, 3), (90, 2, 3), (9, 2, 3), (99, 3, 2), (10, 4, 3), (40, 5, 3), (8, 6, 3)];
         for (disk, (millis, device, class)) in map.block_services.iter_mut().zip(disks) {
             (disk.write_micros, disk.device, disk.storage_class) = (millis * 1000, device, class);

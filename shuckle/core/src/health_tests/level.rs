@@ -1,4 +1,5 @@
-//! Tests when the cluster switches to a new level (RG-21) and can be closed, while some of its programs are older.
+//! Tests when the cluster switches to a new level (RG-21) and can be closed, while some of its programs are
+//! older.
 
 use super::*;
 
@@ -9,7 +10,8 @@ fn the_level_rises_when_no_store_can_go_back_to_an_older_version() {
     registry.level = LEVEL;
     registry.beat_three(&["a", "b", "c"]);
     assert_eq!(registry.map().level, 0);
-    // The others have closed their directories; the stores of b are stopped before they do, and return with the older version.
+    // The others have closed their directories; the stores of b are stopped before they do, and return with
+    // the older version.
     registry.closed_below = LEVEL;
     registry.beat_three(&["a", "c"]);
     (registry.level, registry.closed_below) = (0, 0);

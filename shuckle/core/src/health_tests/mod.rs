@@ -1,5 +1,5 @@
-//! Tests [`Health`]. Here are a registry that applies at once what it logs, and the heartbeats that it gets. The files beside
-//! this one have the tests, by subject.
+//! Tests [`Health`]. Here are a registry that applies at once what it logs, and the heartbeats that it gets.
+//! The files beside this one have the tests, by subject.
 
 mod away;
 mod backups;

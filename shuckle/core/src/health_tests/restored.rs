@@ -62,7 +62,8 @@ fn start(backup: &MemoryTable, restored: &Restored) -> Registry {
     registry
 }
 
-/// The heartbeats of a host. The stores of the host `n` lead all groups, and the others get ids from `first` on.
+/// The heartbeats of a host. The stores of the host `n` lead all groups, and the others get ids from `first`
+/// on.
 fn beat_host(registry: &mut Registry, host: &str, first: u64) {
     for (id, kind) in STORES {
         let groups = crate::groups_of(kind).map(|group| u32::from(group.0)).collect::<Vec<_>>();

@@ -1,4 +1,5 @@
-//! Tests that the registry refuses copies of stores (RG-5), and that it knows which stores lead and replicate a group.
+//! Tests that the registry refuses copies of stores (RG-5), and that it knows which stores lead and replicate
+//! a group.
 
 use super::*;
 use crate::summary::State;

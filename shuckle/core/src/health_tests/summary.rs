@@ -1,4 +1,5 @@
-//! Tests what the map and the summary say about a healthy cluster, and about everything that can be wrong with one.
+//! Tests what the map and the summary say about a healthy cluster, and about everything that can be wrong
+//! with one.
 
 use eggs_proto::flags;
 use eggs_proto::limits::{SLOW_TRANSACTIONS_MAX, TRANSACTION_STEP_BYTES_MAX};

@@ -1,7 +1,8 @@
-//! The audit log: who has changed the cluster. An entry is part of the command that makes the change, so both are stored or neither is
-//! (RG-34). What admins do on shards is reported by those afterwards (ADR 0078).
+//! The audit log: who has changed the cluster. An entry is part of the command that makes the change, so both
+//! are stored or neither is (RG-34). What admins do on shards is reported by those afterwards (ADR 0078).
 //!
-//! The entries are in two rings, each with numbers of its own. The id of an entry is the sum of the newest numbers of both.
+//! The entries are in two rings, each with numbers of its own. The id of an entry is the sum of the newest
+//! numbers of both.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -23,8 +24,8 @@ const OF_GRANTS: Ring = Ring { tag: schema::AUDIT_OF_GRANTS, rows_max: 10_000 };
 /// Of their share links, which any reader can make.
 const OF_LINKS: Ring = Ring { tag: schema::AUDIT_OF_LINKS, rows_max: 10_000 };
 const RINGS: [&Ring; 3] = [&ENTRIES, &OF_GRANTS, &OF_LINKS];
-/// The purge of a tree takes a request for each directory. If a user has [`PURGES_APART`] purges of the last [`PURGE_BURST`] among this many
-/// newest entries, further ones are merged into the last of them.
+/// The purge of a tree takes a request for each directory. If a user has [`PURGES_APART`] purges of the last
+/// [`PURGE_BURST`] among this many newest entries, further ones are merged into the last of them.
 pub(crate) const MERGED_WITHIN: u32 = 64;
 const PURGES_APART: usize = 8;
 const PURGE_BURST: Duration = Duration::from_secs(60);
@@ -32,7 +33,8 @@ const OPERATION_BYTES_MAX: usize = 32;
 /// Disks that an entry names; more are counted.
 const NAMED_MAX: usize = 4;
 
-/// The command with its entry, if the cluster keeps an audit log. Disks and snapshots get the names that people know them by.
+/// The command with its entry, if the cluster keeps an audit log. Disks and snapshots get the names that
+/// people know them by.
 ///
 /// # Errors
 /// If the table fails.
@@ -140,7 +142,8 @@ fn purge_to_extend(
     Ok(purges.into_iter().next())
 }
 
-/// The longest path that both are at or below. A directory without a path, such as the anchor of a file with hard links, changes nothing.
+/// The longest path that both are at or below. A directory without a path, such as the anchor of a file with
+/// hard links, changes nothing.
 fn common_path(one: &str, other: &str) -> String {
     if !one.starts_with('/') || !other.starts_with('/') {
         return if other.starts_with('/') { other } else { one }.to_owned();
@@ -170,7 +173,8 @@ pub(crate) fn list(view: &dyn Table, op: pb::ListAudit) -> Result<pb::AuditEntri
     Ok(pb::AuditEntries { entries, next })
 }
 
-/// The lowest number in a ring whose entry has this id or a higher one. If all ids are lower, the next free number.
+/// The lowest number in a ring whose entry has this id or a higher one. If all ids are lower, the next free
+/// number.
 fn first_number_from(view: &dyn Table, ring: &Ring, id: u64) -> Result<u64, TableError> {
     let mut numbers = 1..ring.newest(view)? + 1;
     while !numbers.is_empty() {

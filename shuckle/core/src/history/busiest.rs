@@ -1,4 +1,5 @@
-//! The sums of each client's reports over about the last hour. Like the reports themselves, they are bounded and never stored.
+//! The sums of each client's reports over about the last hour. Like the reports themselves, they are bounded
+//! and never stored.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};

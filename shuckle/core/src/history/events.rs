@@ -1,8 +1,9 @@
 //! Events: when problems begin and end, and what was added to the cluster.
 //!
-//! A problem has a row while it lasts, so a new leader repeats no event and knows since when the problem has lasted. A problem begins
-//! when two looks in a row have found it, and ends when it has been gone for a while. That while doubles with each return, so a disk that
-//! comes and goes makes a few events and then counts as one long problem.
+//! A problem has a row while it lasts, so a new leader repeats no event and knows since when the problem has
+//! lasted. A problem begins when two looks in a row have found it, and ends when it has been gone for a
+//! while. That while doubles with each return, so a disk that comes and goes makes a few events and then
+//! counts as one long problem.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -104,7 +105,8 @@ pub(crate) fn list(view: &dyn Table, op: pb::ListEvents) -> Result<pb::ClusterEv
     Ok(pb::ClusterEvents { events, next })
 }
 
-/// Begins or ends a problem. A second beginning or end changes nothing, because a leader may log one again before it is applied.
+/// Begins or ends a problem. A second beginning or end changes nothing, because a leader may log one again
+/// before it is applied.
 pub(super) fn store(tx: &mut Tx<'_>, event: pb::ClusterEvent) -> Result<(), TableError> {
     let key = schema::problem_key(&event);
     match (event.ended, tx.get(&key)?.is_some()) {

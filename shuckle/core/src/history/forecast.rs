@@ -1,7 +1,8 @@
 //! When the disks will be full, if they go on filling as they have.
 //!
-//! The growth is the slope of a least-squares line through the used bytes. It counts only if both halves of the time show it, so one
-//! large copy is not taken for a trend. All disks count as one pool, although one class of them may fill earlier.
+//! The growth is the slope of a least-squares line through the used bytes. It counts only if both halves of
+//! the time show it, so one large copy is not taken for a trend. All disks count as one pool, although one
+//! class of them may fill earlier.
 
 use eggs_proto::hardware::{Hardware, Pool, Shortage};
 use eggs_proto::{flags, pb, policy};
@@ -19,8 +20,8 @@ const FULL_IN_DAYS_MAX: f64 = 3650.0;
 /// Days before the last sample, as a negative number, and used bytes.
 type Point = (f64, f64);
 
-/// How far the used bytes can grow: what the policies of `/` can store, with its present redundancy, and the room of other classes.
-/// `None` if large files go to a bucket, or too few drives are alive for them.
+/// How far the used bytes can grow: what the policies of `/` can store, with its present redundancy, and the
+/// room of other classes. `None` if large files go to a bucket, or too few drives are alive for them.
 pub(super) fn usable_bytes(map: &pb::ClusterMapReply) -> Option<u64> {
     let policies = policy::of_root(map);
     let storable = Hardware::of(map).storable(&policies)?;
@@ -39,7 +40,8 @@ pub(super) fn usable_bytes(map: &pb::ClusterMapReply) -> Option<u64> {
     Some(others.map(|info| info.available_bytes).fold(in_pool, u64::saturating_add))
 }
 
-/// `samples` are in the order of time. `None` if they are too few. Available space beyond `usable_bytes` does not count.
+/// `samples` are in the order of time. `None` if they are too few. Available space beyond `usable_bytes` does
+/// not count.
 pub(super) fn forecast(samples: &[pb::Sample], usable_bytes: Option<u64>) -> Option<pb::Forecast> {
     let usages = || samples.iter().filter_map(|sample| Some((sample.start, sample.usage?)));
     let (end, last) = usages().next_back()?;

@@ -146,7 +146,8 @@ pub(super) fn is_state(event: &pb::ClusterEvent) -> bool {
     [DEGRADED, UNAVAILABLE].contains(&&event.kind[..])
 }
 
-/// The words for the end of a problem that the map does not show any more. They are empty if another event says what happened instead.
+/// The words for the end of a problem that the map does not show any more. They are empty if another event
+/// says what happened instead.
 pub(super) fn ending(problem: &pb::ClusterEvent, map: &pb::ClusterMapReply, present: &Problems) -> String {
     let is = |kinds: &[Kind]| kinds.iter().any(|&kind| name(kind) == problem.kind);
     let pb::ClusterEvent { host, text, .. } = problem;

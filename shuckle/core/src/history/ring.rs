@@ -49,7 +49,8 @@ impl Ring {
         Ok(())
     }
 
-    /// The newest rows with ids below `before`, or of all if that is 0. Also returns `before` for the next page, or 0 on the last page.
+    /// The newest rows with ids below `before`, or of all if that is 0. Also returns `before` for the next
+    /// page, or 0 on the last page.
     pub(super) fn page<R: Message>(
         &self,
         view: &dyn Table,

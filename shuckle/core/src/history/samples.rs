@@ -1,10 +1,11 @@
 //! Traffic and space by steps of time: the last hour in the leader's memory, and the last month in rows.
 //!
-//! A heartbeat has the counts since its daemon started. The leader adds only the difference to the previous heartbeat of the same
-//! start. So a restart of either side, a repeated heartbeat and a long silence make no spike.
+//! A heartbeat has the counts since its daemon started. The leader adds only the difference to the previous
+//! heartbeat of the same start. So a restart of either side, a repeated heartbeat and a long silence make no
+//! spike.
 //!
-//! Each sample says how much of its step a leader has watched, and rates go by that. So what a dying leader had not stored is missing from
-//! the counts and from the time alike.
+//! Each sample says how much of its step a leader has watched, and rates go by that. So what a dying leader
+//! had not stored is missing from the counts and from the time alike.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -26,7 +27,8 @@ struct Range {
 /// A step is ten heartbeats long, so a steady load gives a level line.
 const HOUR: Range = Range { step_seconds: 15, steps: 240 };
 const MONTH: Range = Range { step_seconds: 3600, steps: 31 * 24 };
-/// The present step is shown once it is this old, because all daemons and clients have reported in it by then.
+/// The present step is shown once it is this old, because all daemons and clients have reported in it by
+/// then.
 const SHOWN_AFTER: Duration = ACTIVITY_PERIOD.saturating_add(Duration::from_secs(1));
 /// How much of the month a leader's end can lose while data flows, …
 const BUSY_STORED_EVERY: Duration = Duration::from_secs(60);
@@ -112,7 +114,8 @@ impl Recorder {
         });
     }
 
-    /// Puts what has come in into the present steps. Returns a part of the month if one must be stored now, or if `store` asks for it.
+    /// Puts what has come in into the present steps. Returns a part of the month if one must be stored now,
+    /// or if `store` asks for it.
     pub(super) fn advance(&mut self, now: Time, time: Time, store: bool) -> Option<pb::Sample> {
         let traffic = Some(std::mem::take(&mut self.traffic));
         self.daemons.retain(|_, (_, heard_at)| now.since(*heard_at) < STALE_AFTER);

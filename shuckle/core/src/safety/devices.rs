@@ -1,4 +1,5 @@
-//! What is lost together with a physical device: several disks may be folders on one, and the metadata may be there, too.
+//! What is lost together with a physical device: several disks may be folders on one, and the metadata may be
+//! there, too.
 //!
 //! A disk or store that reports no device counts as one of its own.
 
@@ -42,7 +43,8 @@ pub struct Restore {
 type Device<'a> = Vec<&'a pb::BlockServiceInfo>;
 
 impl Devices {
-    /// `disks`: those that may have blocks, and are not missing. `shapes`: with the parity that the missing ones have left.
+    /// `disks`: those that may have blocks, and are not missing. `shapes`: with the parity that the missing
+    /// ones have left.
     pub(super) fn of(
         map: &pb::ClusterMapReply,
         disks: &[&pb::BlockServiceInfo],
@@ -90,7 +92,8 @@ impl Devices {
         }
     }
 
-    /// For people: what the loss of the metadata's device means, if it takes everything or there is a way back.
+    /// For people: what the loss of the metadata's device means, if it takes everything or there is a way
+    /// back.
     pub fn outcome(&self) -> Option<String> {
         let restore = self.restore.as_ref().map(|Restore { age, bucket }| {
             let place = bucket.as_ref().map(|bucket| format!(" in {bucket}")).unwrap_or_default();

@@ -1,5 +1,6 @@
-//! One file of 1 GiB by `eggsctl put` and `eggsctl get`, beside the client library. The library has the file in memory, and forgets what it
-//! reads; so the ratio of their CPU includes what it costs to read and write a file of this host.
+//! One file of 1 GiB by `eggsctl put` and `eggsctl get`, beside the client library. The library has the file
+//! in memory, and forgets what it reads; so the ratio of their CPU includes what it costs to read and write a
+//! file of this host.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -73,8 +74,9 @@ pub async fn run(setup: &Setup, report: &mut Report, random: &Bytes) -> Result<(
     Ok(())
 }
 
-/// A virtual machine may give free memory back to its host after a few seconds. The page cache then grows at a quarter of the speed, and
-/// a build differs from itself by a factor of two. So every run begins with memory that was just in use.
+/// A virtual machine may give free memory back to its host after a few seconds. The page cache then grows at
+/// a quarter of the speed, and a build differs from itself by a factor of two. So every run begins with
+/// memory that was just in use.
 async fn costed_warm(cluster: &Cluster, work: impl AsyncFnOnce() -> Result<()>) -> Result<Cost> {
     rustix::fs::sync();
     drop(std::hint::black_box(vec![1_u8; WARM_BYTES]));

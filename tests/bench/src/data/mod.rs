@@ -1,15 +1,15 @@
 //! Suite `data`: contents in and out, beside what the disk, the loopback and the code alone can do.
 //!
-//! The contents are random and come from memory, so that neither the reading of a source nor zeros that cost nothing
-//! flatter a figure. What comes out is compared by CRC with what went in, and then forgotten. Reads are of files
-//! just written: the page cache of the disks' host is warm.
+//! The contents are random and come from memory, so that neither the reading of a source nor zeros that cost
+//! nothing flatter a figure. What comes out is compared by CRC with what went in, and then forgotten. Reads
+//! are of files just written: the page cache of the disks' host is warm.
 //!
-//! Builds take turns after a whole run, of writing and reading. A disk is slow for a while after much was written to it, so a build that
-//! wrote right after another one would be behind.
+//! Builds take turns after a whole run, of writing and reading. A disk is slow for a while after much was
+//! written to it, so a build that wrote right after another one would be behind.
 //!
-//! `raw`: those limits. `large`: one file of 1 GiB in two
-//! codes, whole and with as many disks gone as the code allows. `command`: such a file by `eggsctl`. `small`: many files of 1 KiB,
-//! 64 KiB and 1 MiB. `slow`: reads of 4 KiB while one disk is slow. `repair`: a lost disk's blocks made anew.
+//! `raw`: those limits. `large`: one file of 1 GiB in two codes, whole and with as many disks gone as the
+//! code allows. `command`: such a file by `eggsctl`. `small`: many files of 1 KiB, 64 KiB and 1 MiB. `slow`:
+//! reads of 4 KiB while one disk is slow. `repair`: a lost disk's blocks made anew.
 
 mod command;
 pub mod large;

@@ -1,7 +1,9 @@
-//! Reads of 4 KiB at random places of one file, while one of its disks answers 100 ms late: with hedges and without.
+//! Reads of 4 KiB at random places of one file, while one of its disks answers 100 ms late: with hedges and
+//! without.
 //!
-//! The slow disk is a block service of its own behind a proxy that holds its answers back. The code is RS(4,2) over
-//! exactly six disks, so that the slow one holds a block of every span: of data in two thirds of them.
+//! The slow disk is a block service of its own behind a proxy that holds its answers back. The code is
+//! RS(4,2) over exactly six disks, so that the slow one holds a block of every span: of data in two thirds of
+//! them.
 
 use std::net::SocketAddr;
 use std::path::Path;

@@ -1,5 +1,5 @@
-//! Many files of one size, in and out, many to a request: 10,000 of 1 KiB, 2,000 of 64 KiB, 1,000 of 1 MiB, again and again until the time
-//! of a run has passed.
+//! Many files of one size, in and out, many to a request: 10,000 of 1 KiB, 2,000 of 64 KiB, 1,000 of 1 MiB,
+//! again and again until the time of a run has passed.
 
 use std::time::Instant;
 

@@ -1,7 +1,8 @@
-//! Suite `growth`: what a cluster costs as it grows to many millions of small files, and what one user's bulk work does to another.
+//! Suite `growth`: what a cluster costs as it grows to many millions of small files, and what one user's bulk
+//! work does to another.
 //!
-//! It runs for long, so every figure is taken once. The parts `import`, `neighbour`, `du` and `start` share a cluster, which `import`
-//! fills. `directory` and `collect` have their own.
+//! It runs for long, so every figure is taken once. The parts `import`, `neighbour`, `du` and `start` share a
+//! cluster, which `import` fills. `directory` and `collect` have their own.
 
 mod collect;
 mod directory;
@@ -148,7 +149,8 @@ fn plain_name(number: u64) -> String {
     format!("file-{number}")
 }
 
-/// Files with the numbers from `first` on. Their contents are random, so that compression gains nothing from them.
+/// Files with the numbers from `first` on. Their contents are random, so that compression gains nothing from
+/// them.
 fn small_files(first: u64, count: u64, name: fn(u64) -> String) -> impl Iterator<Item = SmallFile> {
     let mut random = vec![0; count as usize * FILE_BYTES];
     ChaCha8Rng::seed_from_u64(first).fill(&mut random[..]);

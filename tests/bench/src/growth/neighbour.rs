@@ -1,4 +1,5 @@
-//! How long another user waits for a small read and a small write, in an idle cluster and during one `eggsctl put -r`.
+//! How long another user waits for a small read and a small write, in an idle cluster and during one
+//! `eggsctl put -r`.
 
 use std::time::{Duration, Instant};
 

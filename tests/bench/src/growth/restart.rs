@@ -33,7 +33,8 @@ pub(super) async fn run(run: &mut Run<'_>, mut cluster: Cluster) -> Result<Clust
     Ok(cluster)
 }
 
-/// Ends a cluster and starts it again. The first answer is the `stat` of `path`. The names of the rows begin with `row`.
+/// Ends a cluster and starts it again. The first answer is the `stat` of `path`. The names of the rows begin
+/// with `row`.
 pub(super) async fn again(
     run: &mut Run<'_>,
     cluster: Cluster,

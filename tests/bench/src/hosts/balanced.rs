@@ -1,4 +1,5 @@
-//! Starts three hosts, and waits until they share the work evenly. Figures taken earlier would not be comparable.
+//! Starts three hosts, and waits until they share the work evenly. Figures taken earlier would not be
+//! comparable.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -61,7 +62,8 @@ async fn wait_until_whole(cluster: &Cluster) -> Result<()> {
     whole.with_context(|| format!("three hosts are no whole cluster after {} s", START_MAX.as_secs()))
 }
 
-/// Whether every group has all its replicas, every host leads a third of the shards, and every disk takes blocks.
+/// Whether every group has all its replicas, every host leads a third of the shards, and every disk takes
+/// blocks.
 fn is_whole(map: &pb::ClusterMapReply) -> bool {
     let mut led = BTreeMap::<u64, usize>::new();
     for shard in map.groups.iter().filter(|place| place.group < u32::from(SHARDS)) {

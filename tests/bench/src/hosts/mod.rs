@@ -1,11 +1,12 @@
 //! Suite `hosts`: three hosts as they are in reality, each with its own daemons, address and network.
 //!
-//! Every host runs eggs-shuckle, eggs-shard, eggs-crossdir and eggs-blockd as separate processes, and the clients are threads of this
-//! process in a fourth network. Packets between them take no time, 0.1 ms or 0.5 ms one way; `slow` says what
-//! that costs. The CPU of a row is that of all daemons together, without the clients.
+//! Every host runs eggs-shuckle, eggs-shard, eggs-crossdir and eggs-blockd as separate processes, and the
+//! clients are threads of this process in a fourth network. Packets between them take no time, 0.1 ms or 0.5
+//! ms one way; `slow` says what that costs. The CPU of a row is that of all daemons together, without the
+//! clients.
 //!
-//! All hosts still share the processor cores of this machine. So the rates of 16 clients say how much work an operation is, and only
-//! those of one client how long it takes on machines of their own.
+//! All hosts still share the processor cores of this machine. So the rates of 16 clients say how much work an
+//! operation is, and only those of one client how long it takes on machines of their own.
 
 mod balanced;
 mod slow;
@@ -39,7 +40,8 @@ const CLIENTS: [u32; 2] = [1, 16];
 const CONNECTS: usize = 100;
 /// Files of each client that are read again and again.
 const FILES: u64 = 8;
-/// Files that all clients together write in a run of `put_1mib` at most, because the disk keeps them until the next delay.
+/// Files that all clients together write in a run of `put_1mib` at most, because the disk keeps them until
+/// the next delay.
 const PUTS_MAX: u64 = 256;
 const MIB: usize = 1 << 20;
 
@@ -123,7 +125,8 @@ fn run_in_network(setup: &Setup, report: &mut Report, unwanted: oneshot::Receive
     })
 }
 
-/// Waits for SIGINT or SIGTERM, and returns an error. By default they end the process at once, and nobody removes the namespaces.
+/// Waits for SIGINT or SIGTERM, and returns an error. By default they end the process at once, and nobody
+/// removes the namespaces.
 async fn interrupted() -> Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     tokio::select! {

@@ -1,16 +1,18 @@
 //! A slow cable between network namespaces, for kernels without `netem`.
 //!
-//! Each namespace has a TUN device. One thread reads the packets that are sent there, holds each for the delay, and writes it to the
-//! device of its receiver. All packets wait equally long in one queue, so none overtakes another. A large segment passes as one packet
-//! of up to 64 KiB without a checksum, as between veth devices.
+//! Each namespace has a TUN device. One thread reads the packets that are sent there, holds each for the
+//! delay, and writes it to the device of its receiver. All packets wait equally long in one queue, so none
+//! overtakes another. A large segment passes as one packet of up to 64 KiB without a checksum, as between
+//! veth devices.
 //!
 //! What this costs:
-//! - Two system calls and two copies for each packet, and a wake-up for each packet that comes alone. The thread belongs to this process,
-//!   so this CPU is not in the figures. But the daemons cannot use it, and a machine with two cores notices that.
-//! - The kernel handles what a daemon receives in this thread. Between veth devices, the sender pays for that. So daemons seem to use
-//!   less CPU with a delay than without: compare rows of the same delay only.
-//! - The thread wakes up late, above all while all cores are busy. That adds to the delay. The rows `round_trip` show how much it is
-//!   on idle cores.
+//! - Two system calls and two copies for each packet, and a wake-up for each packet that comes alone. The
+//!   thread belongs to this process, so this CPU is not in the figures. But the daemons cannot use it, and a
+//!   machine with two cores notices that.
+//! - The kernel handles what a daemon receives in this thread. Between veth devices, the sender pays for
+//!   that. So daemons seem to use less CPU with a delay than without: compare rows of the same delay only.
+//! - The thread wakes up late, above all while all cores are busy. That adds to the delay. The rows
+//!   `round_trip` show how much it is on idle cores.
 
 use std::collections::VecDeque;
 use std::fs::{File, OpenOptions};
@@ -36,7 +38,8 @@ const QUEUE: usize = 4096;
 pub const DEVICE: &str = "slow";
 /// Where `struct ifreq` has the flags: after the name.
 const IFREQ_FLAGS: usize = 16;
-/// `struct virtio_net_hdr`, which is before each packet. It says how a large segment is to be cut. The receiving device needs the same.
+/// `struct virtio_net_hdr`, which is before each packet. It says how a large segment is to be cut. The
+/// receiving device needs the same.
 const HEADER_BYTES: usize = 10;
 const PACKET_BYTES_MAX: usize = HEADER_BYTES + (1 << 16);
 /// Where a packet of IPv4 has the address of its receiver.
@@ -82,7 +85,8 @@ fn open_device() -> io::Result<File> {
     Ok(file)
 }
 
-/// Sends what the namespace of this thread has for the others through a new device. The routes go with the device.
+/// Sends what the namespace of this thread has for the others through a new device. The routes go with the
+/// device.
 fn divert(own: Ipv4Addr, all: &[Ipv4Addr]) -> Result<File> {
     let device = open_device().context("cannot make a TUN device")?;
     let ip = |words: String| run(Command::new("ip").args(words.split(' ')), b"", TOO_LONG).ok();

@@ -1,9 +1,11 @@
 //! Suite `jobs`: everyday programs on a real tree, in a mount and beside it.
 //!
-//! The places are those of the suite `mount`, without the library. They take turns within each round, each with all jobs in a row, and
-//! ratios are those of one round. Caches stay as the job before has left them, as they do for a person.
+//! The places are those of the suite `mount`, without the library. They take turns within each round, each
+//! with all jobs in a row, and ratios are those of one round. Caches stay as the job before has left them, as
+//! they do for a person.
 //!
-//! `list` has the jobs, `input` their tree, `place` runs and counts them, and `reads` and `data_sets` have their rows.
+//! `list` has the jobs, `input` their tree, `place` runs and counts them, and `reads` and `data_sets` have
+//! their rows.
 
 mod data_sets;
 mod input;
@@ -39,13 +41,15 @@ const DELAY: Duration = Duration::from_micros(500);
 
 #[derive(Debug, Clone, Args)]
 pub struct JobOptions {
-    /// The tree that the jobs work on; with it, no row has a bound (jobs) [default: the standard library of python3]
+    /// The tree that the jobs work on; with it, no row has a bound (jobs)
+    /// [default: the standard library of python3]
     #[arg(long, value_name = "DIR")]
     pub tree: Option<PathBuf>,
     /// How many files of 100 KiB are read in random order (jobs)
     #[arg(long, value_name = "N", default_value_t = 100_000, value_parser = value_parser!(u64).range(8..=1_000_000))]
     read_files: u64,
-    /// Put a round trip of 1 ms between the mounts and the cluster (jobs). Others would not have it, so none can be beside them
+    /// Put a round trip of 1 ms between the mounts and the cluster (jobs). Others would not have it, so none
+    /// can be beside them
     #[arg(long, conflicts_with = "beside")]
     round_trip: bool,
 }
@@ -119,7 +123,8 @@ fn places(setup: &Setup, cluster: &Cluster) -> Result<Vec<Place>> {
     Ok(places)
 }
 
-/// Each round begins with another place, because what one leaves to be done in the background slows down the next.
+/// Each round begins with another place, because what one leaves to be done in the background slows down the
+/// next.
 fn take_turns(places: &mut [Place], input: &Input, rounds: u32) -> Result<()> {
     for round in 0..rounds as usize {
         for turn in 0..places.len() {
@@ -170,7 +175,8 @@ fn mean_rows(report: &mut Report, places: &[Place]) {
     }
 }
 
-/// How many times as fast as the better peer a mount was, in each round. `None`: it is no mount of the cluster, or there is no peer.
+/// How many times as fast as the better peer a mount was, in each round. `None`: it is no mount of the
+/// cluster, or there is no peer.
 fn ratios(own: &Place, places: &[Place], row: &str) -> Option<Vec<f64>> {
     if !matches!(own.kind, Kind::Own(..)) {
         return None;

@@ -79,7 +79,8 @@ impl Place {
         guarded(&self.root, STEP_MAX, || work(&path)).with_context(|| path.display().to_string())
     }
 
-    /// Runs a job in `directory`, and records its costs. It ends with an fsync of the directory, so what was put off counts.
+    /// Runs a job in `directory`, and records its costs. It ends with an fsync of the directory, so what was
+    /// put off counts.
     pub fn run(&mut self, job: Job, directory: &str, input: &Input) -> Result<()> {
         let mut shell = Command::new("bash");
         shell.arg("-ec").arg(format!("({}); sync .", job.script)).stdout(Stdio::null());

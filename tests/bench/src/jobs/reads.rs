@@ -1,4 +1,5 @@
-//! The row `random_reads`: eight processes read many small files in random order, twice, as the training of a model does.
+//! The row `random_reads`: eight processes read many small files in random order, twice, as the training of a
+//! model does.
 
 use std::fs::File;
 use std::path::Path;
@@ -20,7 +21,8 @@ pub const PROCESSES: u32 = 8;
 const FILE_BYTES: usize = 100 << 10;
 const FILES_PER_DIRECTORY: u64 = 1000;
 const PASSES: [&str; 2] = ["order-1", "order-2"];
-/// A line of an order has the files of one `cat`. So that all processes work until the end, it has at most this many.
+/// A line of an order has the files of one `cat`. So that all processes work until the end, it has at most
+/// this many.
 const FILES_PER_LINE_MAX: usize = 250;
 const SCRIPT: &str = r#"for order in "$IN"/order-*; do xargs -a "$order" -P 8 -L 1 cat; done"#;
 

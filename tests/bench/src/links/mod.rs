@@ -1,7 +1,7 @@
 //! Suite `links`: how much of its hosts' links a cluster uses.
 //!
-//! The links are so slow that they are the limit, and not this machine's cores. The clients' own link has no limit. Every client is a
-//! process that knows nothing of the others, and every byte that is read is checked.
+//! The links are so slow that they are the limit, and not this machine's cores. The clients' own link has no
+//! limit. Every client is a process that knows nothing of the others, and every byte that is read is checked.
 
 mod systems;
 
@@ -219,7 +219,8 @@ impl Lab<'_> {
         self.repair_row(report, "repair_slow_host", 1)
     }
 
-    /// Janitors divide spans by a hash. A real disk has a million, so this cluster gets many short ones instead of a few long ones.
+    /// Janitors divide spans by a hash. A real disk has a million, so this cluster gets many short ones
+    /// instead of a few long ones.
     fn repair_row(&self, report: &mut Report, name: &str, slow_hosts: usize) -> Result<()> {
         const DIRECTORIES_PER_HOST: usize = 3;
         const FILES: usize = 32;

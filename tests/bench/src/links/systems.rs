@@ -1,4 +1,5 @@
-//! The systems that `links` measures: EggsFS and MinIO, each with three disks on every host, and parity for two blocks of six.
+//! The systems that `links` measures: EggsFS and MinIO, each with three disks on every host, and parity for
+//! two blocks of six.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};

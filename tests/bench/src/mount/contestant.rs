@@ -94,7 +94,8 @@ impl Contestant {
         Ok(())
     }
 
-    /// Makes the next phase cold: the mount begins again, and the kernel drops its caches, also those of servers.
+    /// Makes the next phase cold: the mount begins again, and the kernel drops its caches, also those of
+    /// servers.
     fn forget(&mut self) -> Result<()> {
         if let Some(mounted) = &mut self.mounted {
             mounted.again()?;
@@ -114,7 +115,8 @@ pub fn drop_caches() -> Result<()> {
     std::fs::write(DROP_CACHES, "3").with_context(|| format!("{DROP_CACHES}: only root can read cold files"))
 }
 
-/// Lets threads do the operation of a phase, each as often as its limit says, and at least once. None begins another one after `time`.
+/// Lets threads do the operation of a phase, each as often as its limit says, and at least once. None begins
+/// another one after `time`.
 fn run(files: &dyn Files, phase: &Phase, at: &str, limits: &[u32], time: Duration) -> Result<Work> {
     let cpu = machine_cpu_seconds()?;
     let began = Instant::now();

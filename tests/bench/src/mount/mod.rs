@@ -1,9 +1,9 @@
 //! Suite `mount`: what programs get from a mounted cluster, beside what they could get.
 //!
 //! Every place does the same [`phases`]: the mount, one with `--durable fsync`, a directory of the disk, the
-//! client library, and whatever else is mounted on this host and named with `--beside`. The places take turns within each round, and
-//! ratios are those of one round: what else the machine does meets all of them. Each round begins with another place, because what one
-//! leaves to be done in the background slows down the next.
+//! client library, and whatever else is mounted on this host and named with `--beside`. The places take turns
+//! within each round, and ratios are those of one round: what else the machine does meets all of them. Each
+//! round begins with another place, because what one leaves to be done in the background slows down the next.
 //!
 //! `posix` and `library` do the operations, `contestant` takes the turns, `mounted` has the mounts.
 

@@ -1,8 +1,8 @@
 //! Mounts that are measured, and what keeps them from hanging.
 //!
-//! A program that touches a mount waits for the process that has it, in a way that no signal ends, and `ps` may wait for that program.
-//! So a mount is always in a process of its own, and whatever is done in one is [`guarded`]: after a while the kernel cuts the mount off,
-//! and everything that waits for it gets an error.
+//! A program that touches a mount waits for the process that has it, in a way that no signal ends, and `ps`
+//! may wait for that program. So a mount is always in a process of its own, and whatever is done in one is
+//! [`guarded`]: after a while the kernel cuts the mount off, and everything that waits for it gets an error.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -14,7 +14,8 @@ use rustix::fs::{AtFlags, CWD, StatxFlags};
 
 /// A mount of a cluster still stores what programs have written.
 const END_TIMEOUT: Duration = Duration::from_secs(120);
-/// What `eggsctl mount` sets for its own mounts: the longest piece that the kernel asks for when a file is read in order.
+/// What `eggsctl mount` sets for its own mounts: the longest piece that the kernel asks for when a file is
+/// read in order.
 const READ_AHEAD_KIB: &str = "1024";
 
 /// A program that has a mount.
@@ -69,7 +70,8 @@ impl Mounted {
     }
 }
 
-/// Does something in a directory. If it takes longer than `limit`, and the directory is in a mount, the mount is cut off.
+/// Does something in a directory. If it takes longer than `limit`, and the directory is in a mount, the mount
+/// is cut off.
 pub fn guarded<T>(directory: &Path, limit: Duration, work: impl FnOnce() -> Result<T>) -> Result<T> {
     let _watchdog = Watchdog::over_device(device(directory)?, limit);
     work()

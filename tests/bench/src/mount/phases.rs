@@ -85,7 +85,8 @@ pub struct Phase {
     /// Whether the client library can do it, too.
     pub is_in_library: bool,
     pub rival: Rival,
-    /// The operation of a thread, by the directory of the turn, the number of the thread, and its own number there.
+    /// The operation of a thread, by the directory of the turn, the number of the thread, and its own number
+    /// there.
     pub operation: fn(&str, u32, u32) -> Operation,
 }
 
@@ -113,7 +114,8 @@ pub fn directories(at: &str, threads: u32) -> Vec<String> {
 const NAMES: [Phase; 9] = names(OPERATIONS);
 const NAMES_OF_MANY: [Phase; 9] = names(OPERATIONS / MANY);
 
-/// Names and small files. In phases called `_shared` all threads work in one directory, and so they do in those that need its files.
+/// Names and small files. In phases called `_shared` all threads work in one directory, and so they do in
+/// those that need its files.
 const fn names(operations: u32) -> [Phase; 9] {
     use Operation::{Create, Mkdir, ReadSmall, Rename, Stat, Unlink, WriteSmall};
 

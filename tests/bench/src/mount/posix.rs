@@ -1,4 +1,5 @@
-//! The operations on a directory of this host, whatever is mounted there, by the calls that every program makes.
+//! The operations on a directory of this host, whatever is mounted there, by the calls that every program
+//! makes.
 
 use std::fs::File;
 use std::io::{Read, Write};

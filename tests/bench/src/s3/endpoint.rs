@@ -1,4 +1,5 @@
-//! The clients of one server. s5cmd does most; it can neither read ranges nor send single requests of an upload.
+//! The clients of one server. s5cmd does most; it can neither read ranges nor send single requests of an
+//! upload.
 
 use std::fmt::Write as _;
 use std::fs::File;
@@ -67,7 +68,8 @@ impl Endpoint {
         Ok(url.trim().trim_start_matches(&format!("http://{}", self.address)).to_owned())
     }
 
-    /// Reads ranges of a presigned object for `time`, and compares them with `source`. Returns how many it has read.
+    /// Reads ranges of a presigned object for `time`, and compares them with `source`. Returns how many it
+    /// has read.
     pub fn read_at_random(&self, target: &str, source: &File, time: Duration) -> Result<u64> {
         let began = Instant::now();
         let done = AtomicU64::new(0);

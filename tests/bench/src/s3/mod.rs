@@ -1,7 +1,8 @@
 //! Suite `s3`: the gateway beside MinIO, Garage, SeaweedFS and JuiceFS, loaded by s5cmd.
 //!
-//! All servers run throughout, and take turns at each row. Each round begins with another one, and has new bytes, because Garage stores
-//! equal blocks once. Only the CPU of the servers counts: the client is the same for all.
+//! All servers run throughout, and take turns at each row. Each round begins with another one, and has new
+//! bytes, because Garage stores equal blocks once. Only the CPU of the servers counts: the client is the same
+//! for all.
 //!
 //! `servers` starts them, and `endpoint` runs the client. Each function of [`Turn`] measures a group of rows.
 

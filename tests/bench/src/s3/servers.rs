@@ -1,4 +1,5 @@
-//! How each system is started. Peers sync as far as they can, listen on loopback, and report no usage. The rest are their defaults.
+//! How each system is started. Peers sync as far as they can, listen on loopback, and report no usage. The
+//! rest are their defaults.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -193,7 +194,8 @@ impl Peer {
         garage(&format!("key allow --create-bucket {KEY_ID}")).map(drop)
     }
 
-    /// Its own store of names never syncs, so they are in Redis. The gateway of 4.18 ignores the setting `fsync` for contents.
+    /// Its own store of names never syncs, so they are in Redis. The gateway of 4.18 ignores the setting
+    /// `fsync` for contents.
     fn seaweedfs(&mut self, address: SocketAddr) -> Result<()> {
         let settings = format!("[redis2]\nenabled = true\naddress = '{}'\n", self.redis()?);
         std::fs::write(self.folder.join("filer.toml"), settings)?;

@@ -78,7 +78,8 @@ impl Files {
         })
     }
 
-    /// Reads pages of the first file for `time`, but at most a sixteenth of them: the kernel keeps them. Returns how many it has read.
+    /// Reads pages of the first file for `time`, but at most a sixteenth of them: the kernel keeps them.
+    /// Returns how many it has read.
     pub fn read_at_random(self, root: &Path, time: Duration) -> Result<f64> {
         let file = File::open(self.path(root, 0))?;
         let pages = self.bytes / PAGE_BYTES;

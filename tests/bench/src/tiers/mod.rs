@@ -1,9 +1,11 @@
 //! Suite `tiers`: buckets, the host's cache and peers, beside JuiceFS and `rclone mount`.
 //!
-//! All use one MinIO behind a proxy that delays each answer and limits the rate. The systems take turns at each row, and each round begins
-//! with another one. Before a figure is taken, the mount begins again and the kernel drops its caches.
+//! All use one MinIO behind a proxy that delays each answer and limits the rate. The systems take turns at
+//! each row, and each round begins with another one. Before a figure is taken, the mount begins again and the
+//! kernel drops its caches.
 //!
-//! `stage` has the bucket and the systems' settings, `files` writes, reads and checks. Each function of [`Turn`] measures a group of rows.
+//! `stage` has the bucket and the systems' settings, `files` writes, reads and checks. Each function of
+//! [`Turn`] measures a group of rows.
 
 mod files;
 mod stage;
@@ -26,7 +28,8 @@ use stage::{Host, Server, Stage, System, run as run_command};
 /// Threads that write or read many small files at a time.
 const MANY: u32 = 16;
 const HOSTS: u32 = 4;
-/// Reads that may be needed until a cache has everything. All systems skip filling it while their disk is behind.
+/// Reads that may be needed until a cache has everything. All systems skip filling it while their disk is
+/// behind.
 const WARMINGS_MAX: u32 = 4;
 
 #[derive(Debug, Clone, Copy, Args)]
@@ -34,7 +37,8 @@ pub struct Sizes {
     /// The size of the large file (tiers and s3). In tiers, hosts share, scan and sync a quarter of it
     #[arg(long, value_name = "MIB", default_value_t = 1024, value_parser = value_parser!(u64).range(32..=1 << 20))]
     pub large_mib: u64,
-    /// How many small files there are of each size (tiers and s3). In tiers, a tenth as many are written, and half as many synced
+    /// How many small files there are of each size (tiers and s3). In tiers, a tenth as many are written, and
+    /// half as many synced
     #[arg(long, value_name = "N", default_value_t = 1000, value_parser = value_parser!(u64).range(10..=1_000_000))]
     pub small_files: u64,
     /// How many keys are listed (s3)
@@ -167,7 +171,8 @@ impl Turn<'_> {
         self.figures.push(Figure { row, clients, unit, system: self.host.system, sample: sample.into() });
     }
 
-    /// Times `work`, which returns its bytes if the unit is MB/s, and otherwise its operations. Returns the rate.
+    /// Times `work`, which returns its bytes if the unit is MB/s, and otherwise its operations. Returns the
+    /// rate.
     fn time(
         &mut self,
         (row, clients, unit): (&'static str, u32, &'static str),
@@ -245,7 +250,8 @@ impl Turn<'_> {
         Ok(())
     }
 
-    /// One peer has the file. It and the bucket each get half of the rate, so that both together need no more CPU than other rows.
+    /// One peer has the file. It and the bucket each get half of the rate, so that both together need no more
+    /// CPU than other rows.
     fn hybrid(&mut self) -> Result<()> {
         let files = self.sizes.shared();
         let rate = self.sizes.bucket_rate * 500_000;
@@ -278,7 +284,8 @@ impl Turn<'_> {
         Ok(())
     }
 
-    /// Three passes in one mount, over twice the size of its cache. Half of the bytes is the most that can hit.
+    /// Three passes in one mount, over twice the size of its cache. Half of the bytes is the most that can
+    /// hit.
     fn scan(&mut self) -> Result<()> {
         let files = self.sizes.scanned();
         let stage = self.stage;
@@ -292,7 +299,8 @@ impl Turn<'_> {
         Ok(())
     }
 
-    /// A tree goes to the bucket and back. That of EggsFS is on the cluster's disks, that of rclone in a local directory.
+    /// A tree goes to the bucket and back. That of EggsFS is on the cluster's disks, that of rclone in a
+    /// local directory.
     fn sync(&mut self) -> Result<()> {
         let stage = self.stage;
         let trees = self.sizes.synced();

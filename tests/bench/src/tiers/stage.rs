@@ -1,4 +1,5 @@
-//! The bucket, and how each system is set up on it. Peers run with their defaults, except where a comment says why not.
+//! The bucket, and how each system is set up on it. Peers run with their defaults, except where a comment
+//! says why not.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -20,7 +21,8 @@ use crate::mount::mounted::{Mounted, guarded};
 const DELAY: Duration = Duration::from_millis(20);
 /// Work in a mount that takes longer hangs.
 const PATIENCE: Duration = Duration::from_secs(300);
-/// The volume of JuiceFS has its names here. SQLite needs no server, and is at least as fast as Redis on one host.
+/// The volume of JuiceFS has its names here. SQLite needs no server, and is at least as fast as Redis on one
+/// host.
 const JUICEFS_NAMES: &str = "sqlite3://juicefs.db";
 /// What the manual of rclone recommends for S3, and no request for the time of each file.
 const RCLONE_READS: &str =
@@ -113,7 +115,8 @@ impl Stage<'_> {
         self.setup.scratch.path().join(format!("caches/{}-{}", host.system.name(), host.number))
     }
 
-    /// Starts a new mount for each host, so that only its cache has earlier data. `work` gets the mountpoints.
+    /// Starts a new mount for each host, so that only its cache has earlier data. `work` gets the
+    /// mountpoints.
     pub fn mounted<T>(&self, hosts: &[Host<'_>], work: impl FnOnce(&[PathBuf]) -> Result<T>) -> Result<T> {
         let places =
             hosts.iter().map(|host| self.setup.scratch.path().join(format!("mount-{}", host.number)));
@@ -148,7 +151,8 @@ impl Stage<'_> {
         }
     }
 
-    /// Runs `eggsctl cache serve` for a host. With a rate, in bytes per second, each connection gets at most that from it.
+    /// Runs `eggsctl cache serve` for a host. With a rate, in bytes per second, each connection gets at most
+    /// that from it.
     pub fn serve(&self, host: Host<'_>, rate: Option<u64>) -> Result<Server> {
         let listen = reserve_port();
         let size = host.cache_mib;
@@ -189,7 +193,8 @@ fn guard_all<T>(places: &[PathBuf], work: Box<dyn FnOnce() -> Result<T> + '_>) -
     }
 }
 
-/// An address that leads to `behind`, whose answers come at `rate`. Peers speak TLS, which [`Proxy`] does not. It lasts as long as this program.
+/// An address that leads to `behind`, whose answers come at `rate`. Peers speak TLS, which [`Proxy`] does
+/// not. It lasts as long as this program.
 fn throttle(behind: SocketAddr, rate: u64) -> Result<SocketAddr> {
     /// What a connection may catch up on, after it was idle or its thread woke late.
     const BURST: Duration = Duration::from_millis(10);

@@ -114,8 +114,8 @@ impl Hosts {
     }
 }
 
-/// Quick to act; the one called `janitor-slow` is not quick to repair, `janitor-spread` soon tries again to spread a span, and
-/// `janitor-patient` gives up no disk.
+/// Quick to act; the one called `janitor-slow` is not quick to repair, `janitor-spread` soon tries again to
+/// spread a span, and `janitor-patient` gives up no disk.
 fn janitor_options(name: &str) -> Vec<OsString> {
     let rate = if name.ends_with("slow") { "1" } else { "0" };
     let spread: &[&str] = if name.ends_with("spread") { &["--spread-interval", "1s"] } else { &[] };

@@ -35,7 +35,8 @@ impl Hosts {
         if outcome.code != Some(0) && !self.only_lacks_a_janitor() {
             return false;
         }
-        // The registry reports the state from before a fault for a while, so its stores must be the current ones.
+        // The registry reports the state from before a fault for a while, so its stores must be the current
+        // ones.
         match self.on_client(|| runtime().block_on(self.what_is_old())) {
             Some(what) => {
                 last.push_str(&what);

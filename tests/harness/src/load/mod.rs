@@ -1,13 +1,14 @@
-//! A mixed load that knows what must come back: clients that change names of their own and check every answer.
+//! A mixed load that knows what must come back: clients that change names of their own and check every
+//! answer.
 //!
-//! Each client is the only one that changes its names, one operation at a time, so its history is a sequence and
-//! what it reads can be checked at once against a register per name ([`model`]). A call that failed may or may not
-//! have happened, or happen later: its names are left alone from then on, looked at, and in the end must be as
-//! before or as after it, never anything else. Reads go through the client's own connections or through its
-//! neighbour's, which may still believe in another leader.
+//! Each client is the only one that changes its names, one operation at a time, so its history is a sequence
+//! and what it reads can be checked at once against a register per name ([`model`]). A call that failed may
+//! or may not have happened, or happen later: its names are left alone from then on, looked at, and in the
+//! end must be as before or as after it, never anything else. Reads go through the client's own connections
+//! or through its neighbour's, which may still believe in another leader.
 //!
-//! Every second client is impatient: its calls fail while a fault lasts, which makes unknown outcomes. The patient
-//! ones must never see a failure as long as a majority lives.
+//! Every second client is impatient: its calls fail while a fault lasts, which makes unknown outcomes. The
+//! patient ones must never see a failure as long as a majority lives.
 //!
 //! Reading order: this file, `model`, `worker` (what a client does), `gaps` (how long it had to wait).
 

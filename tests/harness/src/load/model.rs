@@ -1,9 +1,9 @@
 //! What a client knows: a register per name, and calls whose outcome it does not know.
 //!
-//! One client changes these names, one call at a time, so every answered read has one right answer, except for
-//! names of calls that failed. Such a call may happen at any time after it was made, or never, but once at most and
-//! as a whole: each of its names is as before or as after it; once seen as after, it stays so; in the end all of
-//! its names tell the same story.
+//! One client changes these names, one call at a time, so every answered read has one right answer, except
+//! for names of calls that failed. Such a call may happen at any time after it was made, or never, but once
+//! at most and as a whole: each of its names is as before or as after it; once seen as after, it stays so; in
+//! the end all of its names tell the same story.
 
 use std::collections::BTreeMap;
 
@@ -161,7 +161,8 @@ impl Model {
         })
     }
 
-    /// What is in a directory right now, for looking at this instant later; none while anything in it is in doubt.
+    /// What is in a directory right now, for looking at this instant later; none while anything in it is in
+    /// doubt.
     pub fn certain(&self, directory: usize) -> Option<BTreeMap<String, Node>> {
         let doubtful = self.doubts.iter().flat_map(|doubt| &doubt.change.keys);
         if doubtful.map(|(key, ..)| key).any(|(at, _)| *at == directory) {

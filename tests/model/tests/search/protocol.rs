@@ -55,8 +55,8 @@ fn chosen(crashes: u8) -> Vec<Scenario> {
         tree(&[0, 0, 0]).rename(1, (0, 1), (3, 9)).rename(2, (0, 2), (3, 9)),
         // After the exchange, the move would make a loop; and the other way round.
         tree(&[0, 0, 1]).exchange((3, 1), (2, 0)).moved(1, 0, 2).rmdir(3, 0),
-        // The move is refused for a loop, or not, if the second one takes the new parent away in time. Then the first
-        // is asked for again.
+        // The move is refused for a loop, or not, if the second one takes the new parent away in time. Then
+        // the first is asked for again.
         tree(&[0, 1]).moved(1, 0, 2).moved(2, 1, 0).moved(1, 0, 2),
     ]
 }
@@ -97,12 +97,13 @@ fn every_two_transactions_beside_removals_by_shards() {
     at_full_size(removals_by_shards_with_more_crashes_and_directories_and_two_drivers);
 }
 
-/// Scenarios in which directories that transactions hold are removed by shards, and would come back elsewhere.
+/// Scenarios in which directories that transactions hold are removed by shards, and would come back
+/// elsewhere.
 fn chosen_removals(crashes: u8) -> Vec<Scenario> {
     let tree = |parents: &[u8]| Scenario::new(parents, crashes);
     vec![
-        // The new parent and its parent are removed. The latter comes back below the moved directory, and the new
-        // parent in it.
+        // The new parent and its parent are removed. The latter comes back below the moved directory, and the
+        // new parent in it.
         tree(&[0, 0, 2]).may_go(3, 2).may_go(2, 0).moved(1, 0, 3).undelete(1, 1).undelete(0, 2),
         // The same for one of two new parents, once the directory to be exchanged is removed from it.
         tree(&[0, 0, 2, 3]).may_go(4, 3).may_go(3, 2).may_go(2, 0).exchange((1, 0), (4, 3)).undelete(2, 1),

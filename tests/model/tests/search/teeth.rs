@@ -1,5 +1,5 @@
-//! With a rule switched off, the search finds what goes wrong. If it finds nothing, the rule is not what keeps
-//! directories a tree, and its [`Weakness`] says why.
+//! With a rule switched off, the search finds what goes wrong. If it finds nothing, the rule is not what
+//! keeps directories a tree, and its [`Weakness`] says why.
 
 use Weakness::{
     AnswerBeforeRecorded, AnyDriverClears, AnyDriverFinishes, AnyDriverFinishesSteps, ClaimOneOfTwo,
@@ -18,8 +18,8 @@ fn swap(crashes: u8) -> Scenario {
     Scenario::new(&[0, 0], crashes).moved(1, 0, 2).moved(2, 0, 1)
 }
 
-/// A move into a directory below it, while a second move takes that directory away. It is a loop before the second
-/// move, and none after.
+/// A move into a directory below it, while a second move takes that directory away. It is a loop before the
+/// second move, and none after.
 fn into_what_leaves(crashes: u8) -> Scenario {
     Scenario::new(&[0, 1], crashes).moved(1, 0, 2).moved(2, 1, 0)
 }
@@ -85,7 +85,8 @@ fn the_dead_are_owned_once() {
 
 #[test]
 fn what_a_shard_removes_by_itself_does_not_disturb_a_move() {
-    // The new parent (3) and its parent (2) are removed, and come back below the directory that moves into them.
+    // The new parent (3) and its parent (2) are removed, and come back below the directory that moves into
+    // them.
     let below_itself =
         Scenario::new(&[0, 0, 2], 0).may_go(3, 2).may_go(2, 0).moved(1, 0, 3).undelete(1, 1).undelete(0, 2);
     for weakness in [UndeleteShares, OneLook] {

@@ -1,6 +1,8 @@
-//! What 0.4.0 was the first to store still has its effect: versions, locks, a group, a share link and a large directory.
+//! What 0.4.0 was the first to store still has its effect: versions, locks, a group, a share link and a large
+//! directory.
 //!
-//! The link and the locks end, so their checks go by the date. The system tests read lifecycle and CORS rules through S3.
+//! The link and the locks end, so their checks go by the date. The system tests read lifecycle and CORS rules
+//! through S3.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

@@ -1,6 +1,8 @@
-//! Checks what 0.5.0 was the first to store: fitted spans, the chosen number of losses, and a share link with a password.
+//! Checks what 0.5.0 was the first to store: fitted spans, the chosen number of losses, and a share link with
+//! a password.
 //!
-//! The system tests check that the fitted spans still follow the drives, and read the versions of a moved file through S3.
+//! The system tests check that the fitted spans still follow the drives, and read the versions of a moved
+//! file through S3.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;

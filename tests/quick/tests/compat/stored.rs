@@ -6,9 +6,9 @@ use std::os::unix::ffi::OsStringExt as _;
 use eggs_tests::Ctl;
 use serde_json::{Value, json};
 
-/// Everything that does not depend on when and where it is asked: names, attributes, checksums of contents, dead entries.
-/// After 0.1.0 also special files, versions, snapshots and users; after 0.2.0 also quotas, a key and grants; after 0.3.0 also groups.
-/// Locks and snapshots that end are left to [`super::since_0_4_0`].
+/// Everything that does not depend on when and where it is asked: names, attributes, checksums of contents,
+/// dead entries. After 0.1.0 also special files, versions, snapshots and users; after 0.2.0 also quotas, a
+/// key and grants; after 0.3.0 also groups. Locks and snapshots that end are left to [`super::since_0_4_0`].
 pub fn describe(release: &str, ctl: &Ctl) -> Value {
     let entries = ctl.ok("ls -R --json /").json();
     let of_type = |kind: &str| -> Vec<OsString> {

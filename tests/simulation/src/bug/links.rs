@@ -6,7 +6,8 @@ use eggs_shard_core::schema::DIRECTORY;
 
 use super::{edit, rows};
 
-/// [`Bug::AnchorGoesEarly`](super::Bug::AnchorGoesEarly): the next purge of a link takes an anchor that has no living name.
+/// [`Bug::AnchorGoesEarly`](super::Bug::AnchorGoesEarly): the next purge of a link takes an anchor that has
+/// no living name.
 pub(super) fn count_only_names<T: Table + ?Sized>(tx: &mut Tx<'_, T>) -> Result<(), TableError> {
     for (key, _) in rows(tx, &[DIRECTORY])? {
         edit(tx, &key, |row: &mut pb::DirectoryRow| {

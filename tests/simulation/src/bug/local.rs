@@ -1,7 +1,7 @@
 //! Bugs in what a shard does alone with its directories.
 //!
-//! Rows that should stop an operation are hidden while it is applied, and put back afterwards. So are the deaths that an undelete or
-//! a purge should have changed.
+//! Rows that should stop an operation are hidden while it is applied, and put back afterwards. So are the
+//! deaths that an undelete or a purge should have changed.
 
 use bytes::Bytes;
 use eggs_machine::{Table, TableError, Tx};

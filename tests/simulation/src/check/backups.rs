@@ -1,8 +1,9 @@
 //! What must hold of backups at every moment (BK-1 to BK-3; BK-6 is in [`offsite`]).
 //!
-//! Each manifest that becomes the newest of its place is restored at once ([`replaying`]). The result is held against what the groups
-//! had applied, and must be a whole filesystem once its transactions are over ([`causes`]). Its blocks are held against all garbage that
-//! janitors list for that place, before and afterwards: a certificate to erase never ends.
+//! Each manifest that becomes the newest of its place is restored at once ([`replaying`]). The result is held
+//! against what the groups had applied, and must be a whole filesystem once its transactions are over
+//! ([`causes`]). Its blocks are held against all garbage that janitors list for that place, before and
+//! afterwards: a certificate to erase never ends.
 
 mod causes;
 pub(crate) mod offsite;
@@ -45,7 +46,8 @@ pub(crate) struct Ledger {
     began: BTreeMap<Bytes, u64>,
     /// The files of runs that janitors have sent to each place, …
     sent: BTreeSet<(BlockServiceId, String)>,
-    /// … and those from before it was given up. A janitor that still writes there may name them, and misses them after its round.
+    /// … and those from before it was given up. A janitor that still writes there may name them, and misses
+    /// them after its round.
     cleared: BTreeSet<(BlockServiceId, String)>,
     /// The garbage that was listed while each place had a promise.
     listed: BTreeMap<BlockServiceId, BTreeSet<BlockOnDisk>>,
@@ -129,7 +131,8 @@ impl Ledger {
         ours.max_by_key(|cut| cut.manifest.cut).cloned()
     }
 
-    /// A disk that is called empty may be removed, so `cut` must have let go of it. It is from before the search.
+    /// A disk that is called empty may be removed, so `cut` must have let go of it. It is from before the
+    /// search.
     pub fn allow_removal(&self, cut: &Cut, disk: BlockServiceId) -> Result<(), String> {
         match cut.blocks.range((disk.0, 0)..=(disk.0, u64::MAX)).next() {
             Some((_, block)) if self.is_untouched(cut) => Err(format!(
@@ -159,7 +162,8 @@ impl Cut {
         (self.manifest.cut, &self.manifest.groups) == (manifest.cut, &manifest.groups)
     }
 
-    /// Whether it has every entry that was applied anywhere before `began`. Only such entries are acknowledged.
+    /// Whether it has every entry that was applied anywhere before `began`. Only such entries are
+    /// acknowledged.
     fn has_all_before(&self, world: &World, place: BlockServiceId, began: u64) -> Result<(), Violation> {
         for (&group, &clock) in &self.clocks {
             let applied = world.kernel.oracle.clock_before(group, began);

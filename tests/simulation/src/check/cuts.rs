@@ -1,6 +1,7 @@
-//! Half a network is enough (CL-18, RG-30). While a client does not reach one machine, and while two machines do not reach each other,
-//! every operation succeeds, and only the first ones wait for a time-out. The map names the cut and takes no part for dead, and leaders
-//! stay where they are. Afterwards no request is passed on.
+//! Half a network is enough (CL-18, RG-30). While a client does not reach one machine, and while two machines
+//! do not reach each other, every operation succeeds, and only the first ones wait for a time-out. The map
+//! names the cut and takes no part for dead, and leaders stay where they are. Afterwards no request is passed
+//! on.
 
 use std::collections::BTreeSet;
 
@@ -23,9 +24,11 @@ const ONE_IN: u64 = 2;
 const PATIENCE: u64 = 60 * SECOND;
 /// Less than any time-out.
 const AT_ONCE: u64 = 900 * MILLISECOND;
-/// Leaders have moved by then, the registry has drawn its conclusions, and probes have noticed a mended network.
+/// Leaders have moved by then, the registry has drawn its conclusions, and probes have noticed a mended
+/// network.
 const SETTLED_AFTER: u64 = 20 * SECOND;
-/// Longer than the registry waits before it replaces a store, and than three checks for the preferred leaders.
+/// Longer than the registry waits before it replaces a store, and than three checks for the preferred
+/// leaders.
 const LASTS: u64 = 30 * SECOND;
 /// Directories that are made in one turn, on several shards.
 const DIRECTORIES: usize = 4;
@@ -94,8 +97,8 @@ fn client_is_cut(world: &mut World, group: GroupId) -> Result<(), Violation> {
     }
 }
 
-/// The machine that leads a group and that of a follower lose all messages in one direction or in both. So do the first and a host of
-/// disks.
+/// The machine that leads a group and that of a follower lose all messages in one direction or in both. So do
+/// the first and a host of disks.
 fn machines_are_cut(world: &mut World, group: GroupId) -> Result<(), Violation> {
     let [leader, follower, ..] = voters(world, group)[..] else {
         return Err(Check::Cuts.violated(format!("{group} is not led")));

@@ -229,7 +229,8 @@ impl<'a> Checker<'a> {
 
     fn maker_of_birth(&self, edge: &Edge, version: &Version) -> Option<usize> {
         let made_by = self.facts.uid(version.target);
-        // Nothing but an exchange takes a name from what lives on elsewhere, and an exchange does nothing else.
+        // Nothing but an exchange takes a name from what lives on elsewhere, and an exchange does nothing
+        // else.
         let exchanged = self.version(edge, |v| v.died == Some((version.created_at, false))).is_some();
         self.candidates(version.created_at).into_iter().find(|&n| {
             let operation = &self.history.operations[n];
@@ -450,7 +451,8 @@ impl Sight<'_> {
                 self.facts.at(edge, *at).is_some_and(|inode| self.facts.is_gone(inode))
             }
             Claim::NotKept { directory, at } => past::is_not_kept(self.facts, *directory, *at),
-            // An instant that its client had not seen yet is that of a refused write, which meets placeholders too.
+            // An instant that its client had not seen yet is that of a refused write, which meets
+            // placeholders too.
             Claim::Saw { edge, expect, at: Some(at) } if *at > self.operation.seen => {
                 expect.holds(self.facts.then(edge, *at))
             }
@@ -497,8 +499,8 @@ impl Sight<'_> {
         (first..=last).any(|position| expect.holds(state(all, position)))
     }
 
-    /// Whether a name had one life, and its end was answered at the very instant at which the operation began, as in `mv d/f e/ && rmdir d`.
-    /// [`window`] takes such operations for concurrent.
+    /// Whether a name had one life, and its end was answered at the very instant at which the operation
+    /// began, as in `mv d/f e/ && rmdir d`. [`window`] takes such operations for concurrent.
     fn has_just_gone(&self, edge: &Edge) -> bool {
         let Some([_, Change { after: None, by: Some(by), .. }]) = self.changes.get(edge).map(Vec::as_slice)
         else {

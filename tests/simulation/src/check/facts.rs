@@ -87,9 +87,11 @@ pub(crate) struct Facts {
     pub purged: BTreeMap<InodeId, Option<u32>>,
     /// Those of them that the collector took, and when it began to take them for the last time.
     pub collected: BTreeMap<InodeId, u64>,
-    /// When the last name died that people purged of an inode that had moved on. Older names do not keep the inode (GC-2).
+    /// When the last name died that people purged of an inode that had moved on. Older names do not keep the
+    /// inode (GC-2).
     pub cut: BTreeMap<InodeId, Time>,
-    /// Every block the shards know of, as (block service, block): those of files, and what is left to be erased.
+    /// Every block the shards know of, as (block service, block): those of files, and what is left to be
+    /// erased.
     pub known_blocks: BTreeSet<(u64, u64)>,
 }
 
@@ -314,8 +316,8 @@ impl Facts {
         self.versions.get(edge)?.iter().find(|version| version.was_there(at)).map(|version| version.target)
     }
 
-    /// Whether nothing may be found where the edge led to something at an instant: it was purged before its directory noted such
-    /// things, or with the directory.
+    /// Whether nothing may be found where the edge led to something at an instant: it was purged before its
+    /// directory noted such things, or with the directory.
     pub fn may_be_missing(&self, edge: &Edge, at: Time) -> bool {
         let is_gone = self.purged.contains_key(&edge.directory);
         let missing =

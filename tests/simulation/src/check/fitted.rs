@@ -1,5 +1,5 @@
-//! Once the janitor has finished, every span that was written as fitted survives the losses of the stored target, and a failure
-//! domain (SH-32, JA-17). This counts by itself, and does not ask the model.
+//! Once the janitor has finished, every span that was written as fitted survives the losses of the stored
+//! target, and a failure domain (SH-32, JA-17). This counts by itself, and does not ask the model.
 
 use std::collections::{BTreeMap, BTreeSet};
 

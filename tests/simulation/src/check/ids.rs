@@ -1,4 +1,5 @@
-//! No two clusters of a run give the same id (BK-4). Each kind of id comes from a counter, so each cluster has used one range of it.
+//! No two clusters of a run give the same id (BK-4). Each kind of id comes from a counter, so each cluster
+//! has used one range of it.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

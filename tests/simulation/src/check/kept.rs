@@ -1,8 +1,8 @@
 //! What the collector has taken, and what it must have left.
 //!
-//! It notes in the history what it takes. Held against that: nothing went earlier than the shortest policy allows that was in force in any
-//! place where its directory was; what is in a snapshot is there, and can be read as it was through its path, also what was moved
-//! elsewhere since; and no held file was taken.
+//! It notes in the history what it takes. Held against that: nothing went earlier than the shortest policy
+//! allows that was in force in any place where its directory was; what is in a snapshot is there, and can be
+//! read as it was through its path, also what was moved elsewhere since; and no held file was taken.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -144,7 +144,8 @@ fn snapshot(world: &World, facts: &Facts, top: InodeId, at: Time, problems: &mut
         let from = Edge { directory, name: Bytes::new() };
         let edges = facts.versions.range(from..).take_while(|(edge, _)| edge.directory == directory);
         for (edge, version) in edges.flat_map(|(edge, all)| all.iter().map(move |version| (edge, version))) {
-            // People may purge what they want. Then the directory cannot be read as it was, and the name keeps nothing.
+            // People may purge what they want. Then the directory cannot be read as it was, and the name
+            // keeps nothing.
             by_people |= version.by_people;
             if !version.was_there(at) {
                 continue;

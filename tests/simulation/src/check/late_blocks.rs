@@ -1,5 +1,5 @@
-//! While a host of disks is frozen, one span of a writer waits for it, briefly, and the next ones do not. A host whose disks are only
-//! busy keeps its blocks (CL-20).
+//! While a host of disks is frozen, one span of a writer waits for it, briefly, and the next ones do not. A
+//! host whose disks are only busy keeps its blocks (CL-20).
 
 use eggs_proto::{InodeId, pb};
 use rand::seq::IndexedRandom;

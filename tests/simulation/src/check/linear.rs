@@ -1,11 +1,11 @@
-//! Whether a history of one register is linearizable: a search, as Wing and Gong's (1993) with the memory of Lowe
-//! (2017), which Porcupine made known.
+//! Whether a history of one register is linearizable: a search, as Wing and Gong's (1993) with the memory of
+//! Lowe (2017), which Porcupine made known.
 //!
 //! It knows only who asked and was told what between when and when, and looks for one order of all operations
-//! that fits: each takes effect at one moment between its call and its answer. What was never answered may take
-//! effect at any time after its call, or not at all. Two things keep it small: each edge and each mode is a
-//! register of its own (linearizability is local, Herlihy and Wing 1990), and a read that fits the value as it is
-//! is taken at once, since taking it changes nothing.
+//! that fits: each takes effect at one moment between its call and its answer. What was never answered may
+//! take effect at any time after its call, or not at all. Two things keep it small: each edge and each mode
+//! is a register of its own (linearizability is local, Herlihy and Wing 1990), and a read that fits the value
+//! as it is is taken at once, since taking it changes nothing.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;

@@ -1,5 +1,6 @@
-//! LN-4, for the workload `links`: every name, also a deleted one, leads to the newest version of its file, anchors count their links, and
-//! no file is left without an edge that owns it. The history has no claims about links, so this reads only rows.
+//! LN-4, for the workload `links`: every name, also a deleted one, leads to the newest version of its file,
+//! anchors count their links, and no file is left without an edge that owns it. The history has no claims
+//! about links, so this reads only rows.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! Pieces and loans of all shards together, once the janitor has nothing left to do (LN-1 to LN-3). The audit compares their bytes.
+//! Pieces and loans of all shards together, once the janitor has nothing left to do (LN-1 to LN-3). The audit
+//! compares their bytes.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
-//! The collector looks again in time: after long silences the directories that are due have everything that can go. A look at all
-//! directories finds nothing more.
+//! The collector looks again in time: after long silences the directories that are due have everything that
+//! can go. A look at all directories finds nothing more.
 
 use std::rc::Rc;
 
@@ -17,7 +17,8 @@ const SILENCE: u64 = POLICY_DELAY.as_nanos() as u64 * 9 / 8;
 /// A name goes after the older ones of its inode, perhaps a silence later.
 const SILENCES_MAX: usize = 20;
 
-/// To be asked of a world that was worked off, since people's changes make the janitor look at all directories.
+/// To be asked of a world that was worked off, since people's changes make the janitor look at all
+/// directories.
 pub(crate) fn check(world: &mut World) -> Result<(), Violation> {
     if !world.seed.is_multiple_of(ONE_IN) && world.cluster.bug != Some(Bug::LateLooks) {
         return Ok(());

@@ -2,25 +2,25 @@
 //!
 //! **How the history is checked.** Twice, by methods that share nothing but the clients' records:
 //!
-//! 1. [`edges`]: against a witness. The shards keep every version of every edge with its instants; held against
-//!    what the clients were told, every acknowledged effect must be there at its very instant and no other effect at
-//!    all, the instants must not go against real time, and every read (of now and of the past) must have been so.
-//!    This is stronger than linearizability (the order is given, not searched for), and it also finds writes that
-//!    were lost, done twice or done though refused.
-//! 2. [`registers`] and [`linear`]: by search. Each (directory, name) and each mode is a register; for each
-//!    a search in the manner of Wing and Gong with memory (Porcupine's) looks for an order of all writes and reads that
-//!    fits calls, answers and values. It does not look at instants, so an error of the shards' clocks cannot
-//!    hide from it, and it is the one check of modes, which have no versions.
+//! 1. [`edges`]: against a witness. The shards keep every version of every edge with its instants; held
+//!    against what the clients were told, every acknowledged effect must be there at its very instant and no
+//!    other effect at all, the instants must not go against real time, and every read (of now and of the
+//!    past) must have been so. This is stronger than linearizability (the order is given, not searched for),
+//!    and it also finds writes that were lost, done twice or done though refused.
+//! 2. [`registers`] and [`linear`]: by search. Each (directory, name) and each mode is a register; for each a
+//!    search in the manner of Wing and Gong with memory (Porcupine's) looks for an order of all writes and
+//!    reads that fits calls, answers and values. It does not look at instants, so an error of the shards'
+//!    clocks cannot hide from it, and it is the one check of modes, which have no versions.
 //!
-//! Operations on two edges (moves) are two writes to the search; that they have both effects or none is the witness's
-//! matter. [`past`] looks at what is kept of attributes, and at what was purged, [`kept`] at what was collected, [`tree`] at the rows as
-//! they are, [`replicas`] at all replicas, [`access`] at the passes of removed users, [`repaired`] at the blocks,
-//! [`needs`] at what is still needed, [`versions`] at the versions of keys,
-//! [`loans`] at shared contents, [`tiers`] at the bucket, [`totals`] at what directories say they hold,
-//! [`safety`] at what the cluster says that it can lose, [`silence`] at a writer
-//! that says nothing for hours, [`late_blocks`] at one beside a frozen host,
-//! [`looks`] at what the collector finds after days, [`rest`] at a cluster that sleeps, [`cuts`] at one
-//! with partial network failures; [`backups`] at every cut, [`ids`] at restored clusters; [`run`] adds the audit of every file and the rebuilding of every state.
+//! Operations on two edges (moves) are two writes to the search; that they have both effects or none is the
+//! witness's matter. [`past`] looks at what is kept of attributes, and at what was purged, [`kept`] at what
+//! was collected, [`tree`] at the rows as they are, [`replicas`] at all replicas, [`access`] at the passes of
+//! removed users, [`repaired`] at the blocks, [`needs`] at what is still needed, [`versions`] at the versions
+//! of keys, [`loans`] at shared contents, [`tiers`] at the bucket, [`totals`] at what directories say they
+//! hold, [`safety`] at what the cluster says that it can lose, [`silence`] at a writer that says nothing for
+//! hours, [`late_blocks`] at one beside a frozen host, [`looks`] at what the collector finds after days,
+//! [`rest`] at a cluster that sleeps, [`cuts`] at one with partial network failures; [`backups`] at every
+//! cut, [`ids`] at restored clusters; [`run`] adds the audit of every file and the rebuilding of every state.
 
 pub(crate) mod access;
 pub(crate) mod backups;
@@ -200,7 +200,8 @@ pub(crate) fn clock(node: &mut Node, kernel: &Kernel) -> Result<(), Violation> {
     Err(Check::Clock.violated(format!("the time of {} is {lead:?} ahead of its clock", node.me().id)))
 }
 
-/// Files whose writers went away lose them when their time is over; what only policies kept is collected, and nothing else changes.
+/// Files whose writers went away lose them when their time is over; what only policies kept is collected, and
+/// nothing else changes.
 fn expiry(world: &mut World, wrong: &mut Vec<Violation>) {
     world.kernel.jump(3 * EDEN_DEADLINE.as_nanos() as u64);
     if let Err(error) = world.quiet() {

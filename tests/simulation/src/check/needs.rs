@@ -1,7 +1,7 @@
 //! A version that has a need can be read as that need reads it.
 //!
-//! The client that gives a file a need records a [`Promise`] from its own acknowledged requests. This check only reads, and uses none of
-//! the rules by which purges and the collector decide.
+//! The client that gives a file a need records a [`Promise`] from its own acknowledged requests. This check
+//! only reads, and uses none of the rules by which purges and the collector decide.
 
 use eggs_client_core::needs::Need;
 use eggs_proto::pb::shard_reply::Result as Answer;

@@ -1,7 +1,7 @@
 //! What the shards remember, and what they do not.
 //!
-//! Old modes are compared with the clients' own record of who set them when. Only changes at level 2 keep what was before, so what
-//! a read says is certain when the first change after its instant was one.
+//! Old modes are compared with the clients' own record of who set them when. Only changes at level 2 keep
+//! what was before, so what a read says is certain when the first change after its instant was one.
 
 use eggs_proto::limits::PAST_ATTRIBUTES_MAX;
 use eggs_proto::{InodeId, Time};
@@ -10,8 +10,8 @@ use super::facts::Facts;
 use crate::client::workload::MODE_BITS;
 use crate::history::{Claim, History, Outcome};
 
-/// Directories say since when they are whole: not before the last death that was purged from them, nor the last that was collected,
-/// unless it was one of a name that had newer ones.
+/// Directories say since when they are whole: not before the last death that was purged from them, nor the
+/// last that was collected, unless it was one of a name that had newer ones.
 pub(crate) fn check(facts: &Facts, wrong: &mut Vec<String>) {
     for (edge, versions) in &facts.versions {
         let Some(&whole_since) = facts.whole_since.get(&edge.directory) else { continue };

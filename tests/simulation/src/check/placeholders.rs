@@ -1,8 +1,9 @@
 //! The witness for placeholders, of which the shards keep nothing (SH-23).
 //!
-//! Every replica records from commands and their answers which placeholders were made, and when they lost their names. It does not look
-//! at the shard's own rows for that. The records are rows too, in the part of the table that the shard leaves to its group, so that
-//! they survive crashes and travel with copies. In the end they join the versions that the other checkers go by.
+//! Every replica records from commands and their answers which placeholders were made, and when they lost
+//! their names. It does not look at the shard's own rows for that. The records are rows too, in the part of
+//! the table that the shard leaves to its group, so that they survive crashes and travel with copies. In the
+//! end they join the versions that the other checkers go by.
 
 use bytes::Bytes;
 use eggs_machine::table::{RESERVED, prefix_end};
@@ -16,7 +17,8 @@ use prost::Message;
 use super::facts::{Facts, Version};
 use crate::history::Edge;
 
-/// The directory and the inode follow it in the key of a record. The value is an entry with the attributes of its maker.
+/// The directory and the inode follow it in the key of a record. The value is an entry with the attributes of
+/// its maker.
 const RECORDS: [u8; 2] = [RESERVED, b'P'];
 /// More records than a run makes in one directory.
 const RECORDS_MAX: usize = 10_000;
@@ -100,7 +102,8 @@ fn end<T: Table + ?Sized>(
     let prefix = [&RECORDS[..], &directory.to_be_bytes()].concat();
     for (key, value) in tx.page(&prefix, &prefix_end(&prefix), RECORDS_MAX)? {
         let entry = pb::Entry::decode(value).unwrap_or_default();
-        // A step that is repeated gets its first answer again, which is older than a placeholder that was made since.
+        // A step that is repeated gets its first answer again, which is older than a placeholder that was
+        // made since.
         if entry.name == name && entry.died_at == 0 && entry.created_at < died_at {
             tx.put(key, pb::Entry { died_at, owned, ..entry }.encode_to_vec())?;
             return Ok(true);

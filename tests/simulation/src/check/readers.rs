@@ -1,7 +1,7 @@
 //! CL-50: a shared hold answers only what the shard would answer.
 //!
-//! An answer from memory takes no time. So the same read runs at that instant on the replica that has applied most, even if it is
-//! unreachable, or its last changes are not acknowledged yet.
+//! An answer from memory takes no time. So the same read runs at that instant on the replica that has applied
+//! most, even if it is unreachable, or its last changes are not acknowledged yet.
 
 use eggs_machine::{MemoryTable, group};
 use eggs_proto::pb::shard_reply::Result as Reply;
@@ -72,7 +72,8 @@ fn newest(world: &World, shard: ShardId) -> Option<&MemoryTable> {
     group::clock(view).is_ok_and(|clock| clock >= reached).then_some(view)
 }
 
-/// A walk from memory may end early. Returns the request for the part that it has answered, and whether that is all.
+/// A walk from memory may end early. Returns the request for the part that it has answered, and whether that
+/// is all.
 fn as_far_as(mut op: Op, reply: &Reply) -> (Op, bool) {
     let (Op::Walk(walk), Reply::Walk(reply)) = (&mut op, reply) else { return (op, true) };
     let is_whole = reply.stopped.is_some() || reply.consumed as usize == walk.components.len();

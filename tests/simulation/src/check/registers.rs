@@ -1,8 +1,8 @@
 //! The clients' history cut into registers, one per edge and per mode of an inode, each given to [`linear`].
 //!
-//! A write of an edge is what the edge led to afterwards: which inode an unanswered call made is read from the
-//! rows (an inode carries the number of its call), when it did so is not looked at. Reads are those of now: walks,
-//! lists, and refusals that say what was in the way.
+//! A write of an edge is what the edge led to afterwards: which inode an unanswered call made is read from
+//! the rows (an inode carries the number of its call), when it did so is not looked at. Reads are those of
+//! now: walks, lists, and refusals that say what was in the way.
 
 use std::collections::BTreeMap;
 

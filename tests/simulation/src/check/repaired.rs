@@ -1,4 +1,5 @@
-//! Repair comes to an end, and then every block of every file is right, on a disk that stays, and nothing else is on any disk.
+//! Repair comes to an end, and then every block of every file is right, on a disk that stays, and nothing
+//! else is on any disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -12,8 +13,8 @@ use crate::nodes::blocks::Disk;
 use crate::violation::{Check, Violation};
 use crate::world::{Node, World};
 
-/// Rounds of the janitor after which nothing may be left to do: some for the disks that are away to be given up, and one
-/// for every few spans of a run.
+/// Rounds of the janitor after which nothing may be left to do: some for the disks that are away to be given
+/// up, and one for every few spans of a run.
 const ROUNDS_MAX: usize = 80;
 
 /// Gives the cluster room, and lets a janitor work until nothing is left to do.
@@ -53,7 +54,8 @@ pub(crate) fn check(world: &World, facts: &Facts, wrong: &mut Vec<String>) {
         format!("block {block} of file {file} is not on {service:#x}, or not right, or that was given up")
     });
     wrong.extend(lines.take(5));
-    // A disk that has returned after a write-off keeps its garbage until its scrub, which the simulated janitor does not run.
+    // A disk that has returned after a write-off keeps its garbage until its scrub, which the simulated
+    // janitor does not run.
     let scrubbed = world
         .map()
         .map(|map| map.block_services)
@@ -72,8 +74,8 @@ pub(crate) fn check(world: &World, facts: &Facts, wrong: &mut Vec<String>) {
     }
 }
 
-/// No block is forgotten: what is on a disk is known from the rows. What came late for a writer that was given up, after
-/// its block had been erased, cannot be.
+/// No block is forgotten: what is on a disk is known from the rows. What came late for a writer that was
+/// given up, after its block had been erased, cannot be.
 fn unknown(disk: &Disk, facts: &Facts, wrong: &mut Vec<String>) {
     let service = disk.identity.service;
     let of_service = facts.known_blocks.range((service.0, 0)..=(service.0, u64::MAX));

@@ -1,5 +1,5 @@
-//! A cluster at rest says nothing but that it is there, and a group that sleeps wakes when somebody asks, also when
-//! its leader is dead.
+//! A cluster at rest says nothing but that it is there, and a group that sleeps wakes when somebody asks,
+//! also when its leader is dead.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -17,8 +17,8 @@ use crate::world::World;
 const ASLEEP_AFTER_MAX: u64 = 120 * SECOND;
 /// For so long not a word of raft is heard.
 const SILENCE: u64 = 10 * SECOND;
-/// A client's first call is lost on the dead one (1 s), which is noticed after an election timeout (0.6 s) if it
-/// was not before; elections take up to two (1.2 s), and one may come to nothing.
+/// A client's first call is lost on the dead one (1 s), which is noticed after an election timeout (0.6 s) if
+/// it was not before; elections take up to two (1.2 s), and one may come to nothing.
 pub(crate) const WAKE_MAX: u64 = 5 * SECOND;
 
 pub(crate) fn check(world: &mut World) -> Result<(), Violation> {

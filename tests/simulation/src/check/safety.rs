@@ -1,7 +1,8 @@
-//! What the registry says of the spans is true, and the cluster survives what it says that it can lose (RG-28, SH-25).
+//! What the registry says of the spans is true, and the cluster survives what it says that it can lose
+//! (RG-28, SH-25).
 //!
-//! The files are at rest. The disks of one host are moved to another failure domain, and the map is looked at until the shards have
-//! counted again: it must be right whenever it gives a number.
+//! The files are at rest. The disks of one host are moved to another failure domain, and the map is looked at
+//! until the shards have counted again: it must be right whenever it gives a number.
 
 use std::collections::{BTreeMap, BTreeSet};
 

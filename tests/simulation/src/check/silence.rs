@@ -1,5 +1,5 @@
-//! A writer that says nothing for longer than a file in writing has keeps its file: its client pushes the deadline out, by the
-//! rules that ship ([`Keeper`]), even when most of its requests are lost.
+//! A writer that says nothing for longer than a file in writing has keeps its file: its client pushes the
+//! deadline out, by the rules that ship ([`Keeper`]), even when most of its requests are lost.
 
 use std::time::Duration;
 

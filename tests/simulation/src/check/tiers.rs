@@ -10,7 +10,8 @@ use super::facts::Facts;
 use crate::nodes::bucket::Bucket;
 use crate::world::World;
 
-/// Holds at every moment. It is looked at while faults go on, because a later drop or purge would hide what went wrong.
+/// Holds at every moment. It is looked at while faults go on, because a later drop or purge would hide what
+/// went wrong.
 pub(crate) fn watch(world: &World) -> Result<(), String> {
     let Some(bucket) = &world.common.bucket else { return Ok(()) };
     for shard in world.cluster.shards() {
@@ -48,7 +49,8 @@ fn object_of(bucket: &Bucket, file: InodeId, span: &pb::Span) -> Result<(), Stri
     }
 }
 
-/// For a world that was worked off: the bucket has the right bytes for every span that names it, and no other objects.
+/// For a world that was worked off: the bucket has the right bytes for every span that names it, and no other
+/// objects.
 pub(crate) fn check(world: &World, facts: &Facts, wrong: &mut Vec<String>) {
     let Some(bucket) = world.common.bucket.as_ref().map(|bucket| bucket.borrow()) else { return };
     wrong.extend(watch(world).err());

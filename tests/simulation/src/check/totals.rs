@@ -1,5 +1,5 @@
-//! TO-2: the totals of each directory equal a recount of its tree, unless an H row at or below it says that they may not, or it is not
-//! counted yet. This shares no arithmetic with the shards.
+//! TO-2: the totals of each directory equal a recount of its tree, unless an H row at or below it says that
+//! they may not, or it is not counted yet. This shares no arithmetic with the shards.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -73,8 +73,8 @@ fn owned(facts: &Facts, wrong: &mut Vec<String>) {
     }
 }
 
-/// What was moved had one name at every instant from its first to its last: the old one goes as the new one comes.
-/// What was undeleted had none for a while.
+/// What was moved had one name at every instant from its first to its last: the old one goes as the new one
+/// comes. What was undeleted had none for a while.
 fn one_name_at_a_time(facts: &Facts, wrong: &mut Vec<String>) {
     let mut names: BTreeMap<InodeId, Vec<(&Edge, &Version)>> = BTreeMap::new();
     for (edge, versions) in &facts.versions {

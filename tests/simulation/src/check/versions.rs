@@ -1,7 +1,8 @@
 //! The versions of a key stay, and the newest one shows (S3-10, S3-11, S3-13).
 //!
-//! Clients record in a [`Ledger`] what they are about to send and what was acknowledged. A request without an answer may take effect at
-//! any time, so it only weakens what the ledger demands. This check only reads, and uses no rule of the collector or of a drop.
+//! Clients record in a [`Ledger`] what they are about to send and what was acknowledged. A request without an
+//! answer may take effect at any time, so it only weakens what the ledger demands. This check only reads, and
+//! uses no rule of the collector or of a drop.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -56,7 +57,8 @@ pub(crate) struct Ledger {
     pub locked: BTreeSet<InodeId>,
     /// Each may add a marker that is not recorded yet.
     pub deletes: Requests,
-    /// Drops, and undeletes of the directory. They bring entries back to life, which a listing at that time may miss.
+    /// Drops, and undeletes of the directory. They bring entries back to life, which a listing at that time
+    /// may miss.
     pub revivals: Requests,
 }
 
@@ -113,7 +115,8 @@ impl Key {
         Some(wrong)
     }
 
-    /// Compares what the key showed at the instant of a write with the ledger. `Time::MAX` is now, in a cluster that has settled.
+    /// Compares what the key showed at the instant of a write with the ledger. `Time::MAX` is now, in a
+    /// cluster that has settled.
     pub async fn check_instant(&self, calls: &Calls, at: Time) -> Option<Violation> {
         if self.regime == Regime::Brief {
             return None;

@@ -1,5 +1,5 @@
-//! One client manages who is let in: it adds users, logs in as them, removes them, and uses invitations. As a reader it tries to change
-//! something of each service.
+//! One client manages who is let in: it adds users, logs in as them, removes them, and uses invitations. As a
+//! reader it tries to change something of each service.
 //!
 //! No other client does. So it knows what each answer must be; below level 3, unless the one before was lost.
 
@@ -120,7 +120,8 @@ impl Keeper {
         let _ = self.ask(Op::SetGrant(grant)).await;
     }
 
-    /// WI-9: a reader may look at everything, and changes nothing. If it changes a name, the check of the history finds that nobody has.
+    /// WI-9: a reader may look at everything, and changes nothing. If it changes a name, the check of the
+    /// history finds that nobody has.
     async fn reader(&self, pass: &str) {
         let calls = self.calls.with_pass(pass.to_owned());
         let root = InodeId::ROOT;

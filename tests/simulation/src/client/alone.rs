@@ -1,5 +1,5 @@
-//! Operations on directories that one shard can do alone, as `client/src/names/single_shard.rs` does them: asked of
-//! that shard, or of the coordinator.
+//! Operations on directories that one shard can do alone, as `client/src/names/single_shard.rs` does them:
+//! asked of that shard, or of the coordinator.
 
 use std::time::Duration;
 

@@ -1,6 +1,8 @@
-//! The workload `wide`: a writer places all spans of a file aside, writes them in any order, and has them join the file (SH-34).
+//! The workload `wide`: a writer places all spans of a file aside, writes them in any order, and has them
+//! join the file (SH-34).
 //!
-//! Each span tries to join as soon as it is written, and again after the others, as those of a writer that pauses do.
+//! Each span tries to join as soon as it is written, and again after the others, as those of a writer that
+//! pauses do.
 
 use eggs_client_core::layout::Rules;
 use eggs_proto::limits::LEVEL_DRIVES;
@@ -18,7 +20,8 @@ impl Calls {
         self.port.cluster.workload == WorkloadKind::Wide && self.map.borrow().level >= LEVEL_DRIVES
     }
 
-    /// As [`Calls::write_spans`]. A file that is abandoned leaves its spans aside to their deadlines, as a killed writer does.
+    /// As [`Calls::write_spans`]. A file that is abandoned leaves its spans aside to their deadlines, as a
+    /// killed writer does.
     pub(super) async fn write_aside(
         &self,
         new: &NewFile<'_>,

@@ -1,7 +1,9 @@
-//! A janitor's backups, as in `janitor/src/backups`: `backup/core` chooses the places, runs their rounds, and gives the horizon of garbage.
+//! A janitor's backups, as in `janitor/src/backups`: `backup/core` chooses the places, runs their rounds, and
+//! gives the horizon of garbage.
 //!
-//! Janitor 0 writes all the time. Janitor 1 stands for one that was relieved and does not know it: now and then it goes on with its old
-//! writers, and stands still in the middle of a round. In the workload `offsite` the bucket gets the contents of files, too ([`offsite`]).
+//! Janitor 0 writes all the time. Janitor 1 stands for one that was relieved and does not know it: now and
+//! then it goes on with its old writers, and stands still in the middle of a round. In the workload `offsite`
+//! the bucket gets the contents of files, too ([`offsite`]).
 
 mod contents;
 mod offsite;
@@ -131,7 +133,8 @@ impl Backer {
         }
     }
 
-    /// In half of the runs people use a file after its restripe, so the time of its last change does not tell its age.
+    /// In half of the runs people use a file after its restripe, so the time of its last change does not tell
+    /// its age.
     pub async fn use_restriped(&self, file: InodeId) {
         let is_used = self.line.common.seed % 2 == 1 || self.line.has_bug(Bug::ChangedFileIsNew);
         if self.has_contents() && is_used {

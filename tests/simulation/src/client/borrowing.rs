@@ -1,4 +1,5 @@
-//! Files with pieces, through the catalog, planner and order of requests of `client/core`: they are read, changed and copied.
+//! Files with pieces, through the catalog, planner and order of requests of `client/core`: they are read,
+//! changed and copied.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -122,7 +123,8 @@ impl Calls {
         self.drive(&mut read).await.map(Bytes::from).map_err(FileError::Blocks)
     }
 
-    /// Returns the error, unless it is of blocks and there is time to look for them again: hosts come back, and blocks move.
+    /// Returns the error, unless it is of blocks and there is time to look for them again: hosts come back,
+    /// and blocks move.
     pub(super) async fn wait_for_blocks(&self, error: FileError, until: u64) -> Result<(), FileError> {
         if !matches!(error, FileError::Blocks(_)) || self.port.now() + SECOND > until {
             return Err(error);
@@ -186,7 +188,8 @@ struct Draft {
 }
 
 impl Workload {
-    /// Publishes a line of versions of some file, over it or as copies anywhere. The catalog lasts for the line, as in a mount.
+    /// Publishes a line of versions of some file, over it or as copies anywhere. The catalog lasts for the
+    /// line, as in a mount.
     pub(super) async fn compose(&self) {
         let mut edge = self.used_edge();
         let mut catalog = Catalog::default();

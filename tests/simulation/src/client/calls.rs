@@ -1,5 +1,5 @@
-//! Requests as the client library makes them: [`ask`], the loop that ships, finds the replica that can answer. Only the transport is
-//! another one, and [`Trail`] watches it.
+//! Requests as the client library makes them: [`ask`], the loop that ships, finds the replica that can
+//! answer. Only the transport is another one, and [`Trail`] watches it.
 //!
 //! Now and then a call that was answered is made once more: its answer must be the first one.
 
@@ -125,7 +125,8 @@ pub(crate) struct Calls {
     pub complaints: Rc<RefCell<Vec<Violation>>>,
     pub(super) probes: Rc<RefCell<Probes>>,
     pub(super) reservations: Rc<RefCell<Reservations>>,
-    /// Of each span that was written: how long its blocks took, and whether some were moved from a silent host.
+    /// Of each span that was written: how long its blocks took, and whether some were moved from a silent
+    /// host.
     pub waits: Rc<RefCell<Vec<(u64, bool)>>>,
     /// It has the cluster's secret, as the janitor does.
     pub secret: bool,
@@ -333,7 +334,8 @@ impl Calls {
         true
     }
 
-    /// Asks the registry until it answers. Now and then a write is sent again, as if its answer had been lost (RG-31).
+    /// Asks the registry until it answers. Now and then a write is sent again, as if its answer had been lost
+    /// (RG-31).
     pub async fn registry(&self, op: RegistryOp, until: u64) -> Result<RegistryAnswer, GaveUp> {
         if !eggs_shuckle_core::is_write(&op) {
             return self.registry_in(NO_IDS, &op, until).await;
@@ -492,7 +494,8 @@ impl Calls {
         !self.secret && write.ops.iter().filter_map(|op| op.op.as_ref()).any(pb::write_op::Op::needs_room)
     }
 
-    /// Waits before repeating a request that a full disk has refused. Complains unless the request `adds` something.
+    /// Waits before repeating a request that a full disk has refused. Complains unless the request `adds`
+    /// something.
     async fn wait_for_room(&self, adds: bool, op: &impl Debug, until: u64) -> Result<(), GaveUp> {
         if !adds {
             self.complaints.borrow_mut().push(
@@ -597,8 +600,8 @@ impl Calls {
         }
     }
 
-    /// What a move or an exchange had made of the name that it locks by an instant (`None`: by now); `None`: it is over,
-    /// look again.
+    /// What a move or an exchange had made of the name that it locks by an instant (`None`: by now); `None`:
+    /// it is over, look again.
     pub async fn fate(&self, transaction: u64, at: Option<Time>, until: u64) -> Result<Option<Fate>, GaveUp> {
         let op = CrossdirOp::ResolveMove(pb::ResolveMove { transaction });
         match self.crossdir_in(NO_IDS, &op, until).await? {
@@ -711,7 +714,8 @@ impl Calls {
         Ok(answer)
     }
 
-    /// What the shards say of where new directories go only makes things faster: half of the clients do not pass it on.
+    /// What the shards say of where new directories go only makes things faster: half of the clients do not
+    /// pass it on.
     fn placing(&self) -> pb::Placing {
         if self.port.chance(50) { pb::Placing::Spreads } else { pb::Placing::Unknown }
     }

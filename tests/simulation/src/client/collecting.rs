@@ -1,4 +1,5 @@
-//! The collector, as it is in `janitor/src/collect.rs`: what goes `janitor/core` decides, here it is removed over the simulated network.
+//! The collector, as it is in `janitor/src/collect.rs`: what goes `janitor/core` decides, here it is removed
+//! over the simulated network.
 //!
 //! The rows do not have it any more then, so it is noted in the history, before it is asked for.
 
@@ -31,7 +32,8 @@ use crate::kernel::SECOND;
 
 /// No shard of a run has more directories.
 const PAGE: u32 = 1000;
-/// Directories of a run have few dead entries. So that some take several pages and steps, these are this many times shorter.
+/// Directories of a run have few dead entries. So that some take several pages and steps, these are this many
+/// times shorter.
 const SHORTER: usize = 16;
 /// In percent: entries that the collector has taken, and looks for in the past.
 const LOOKS_BACK: u32 = 20;
@@ -79,8 +81,8 @@ struct Look<'a> {
     planned: Option<Time>,
 }
 
-/// Collects until nothing more goes: in all directories, or only in those that are due. How many entries went; `None`: it does not come
-/// to an end.
+/// Collects until nothing more goes: in all directories, or only in those that are due. How many entries
+/// went; `None`: it does not come to an end.
 pub(crate) async fn finish(port: Port, common: Rc<Common>, all: bool) -> Option<u64> {
     let calls = Calls::join(port).await.with_secret();
     common.look_at_all.set(false);
@@ -205,7 +207,8 @@ impl Collector {
             )
             .await?;
         }
-        // Old versions of linked files go as early as they can. But some directories of the workload `needs` keep everything.
+        // Old versions of linked files go as early as they can. But some directories of the workload `needs`
+        // keep everything.
         let cluster = &self.client.port().cluster;
         places.longest = (cluster.workload != WorkloadKind::Needs).then(Default::default);
         let mut rule = places.rule(directory, &round.pins, round.grace_ns);

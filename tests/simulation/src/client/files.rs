@@ -201,8 +201,8 @@ impl Calls {
         }
     }
 
-    /// Writes contents into an eden file beside a directory, or beside the file whose contents they are. `Ok(None)`:
-    /// abandoned after so many spans, as asked.
+    /// Writes contents into an eden file beside a directory, or beside the file whose contents they are.
+    /// `Ok(None)`: abandoned after so many spans, as asked.
     pub async fn write_spans(
         &self,
         beside: InodeId,
@@ -276,7 +276,8 @@ impl Calls {
         Ok(Some(Written { eden, certify, size: offset }))
     }
 
-    /// A block of a span of a file in writing is moved, as from a disk that is to be emptied. Its writer notices nothing.
+    /// A block of a span of a file in writing is moved, as from a disk that is to be emptied. Its writer
+    /// notices nothing.
     pub(super) async fn move_written(&self, eden: &pb::EdenReply, until: u64) -> Result<(), FileError> {
         let file = InodeId(eden.file);
         let op = pb::GetSpans { file: file.0, offset: 0, limit: 0, in_writing: true, knows_pieces: true };
@@ -419,7 +420,8 @@ impl Calls {
 
     // ---- reading ----
 
-    /// The whole contents of a file. It is first read as 0.2.0 would, which must get the right bytes or a refusal.
+    /// The whole contents of a file. It is first read as 0.2.0 would, which must get the right bytes or a
+    /// refusal.
     pub async fn read_file(&self, file: InodeId, size: u64, until: u64) -> Result<Vec<u8>, FileError> {
         let mut contents = Vec::with_capacity(size as usize);
         while (contents.len() as u64) < size {

@@ -1,4 +1,5 @@
-//! The workload `drives`: spans are fitted, and the janitors and clients refit them as `janitor/core` decides.
+//! The workload `drives`: spans are fitted, and the janitors and clients refit them as `janitor/core`
+//! decides.
 
 use std::collections::BTreeSet;
 

@@ -1,11 +1,12 @@
 //! The janitor: what is to be done `janitor/core` decides, here it is done, over the simulated network.
 //!
-//! A round: disks that are away for long are given up; what is due of the past is collected ([`super::collecting`]); every span of every
-//! file is looked at, now and then all its blocks too; what needs repair is repaired, the most urgent first; what nobody needs is erased.
-//! Each janitor looks at the files of its share ([`super::sharing`]). Janitor 0 does the rest, whichever one the registry has chosen.
+//! A round: disks that are away for long are given up; what is due of the past is collected
+//! ([`super::collecting`]); every span of every file is looked at, now and then all its blocks too; what
+//! needs repair is repaired, the most urgent first; what nobody needs is erased. Each janitor looks at the
+//! files of its share ([`super::sharing`]). Janitor 0 does the rest, whichever one the registry has chosen.
 //!
-//! It notes when a block that is the span's is not there although its disk is: nobody may erase what lives, or take for
-//! written what is not, so faults must have damaged it.
+//! It notes when a block that is the span's is not there although its disk is: nobody may erase what lives,
+//! or take for written what is not, so faults must have damaged it.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -265,8 +266,9 @@ impl Janitor {
         }
     }
 
-    /// Every span of a shard: what needs repair goes to the queue. How many blocks were to be looked at and were not: a
-    /// registry whose leader is new believes that a disk is there which it has not heard of yet, and the disk knows better.
+    /// Every span of a shard: what needs repair goes to the queue. How many blocks were to be looked at and
+    /// were not: a registry whose leader is new believes that a disk is there which it has not heard of yet,
+    /// and the disk knows better.
     async fn look_at(
         &mut self,
         shard: ShardId,
@@ -339,8 +341,8 @@ impl Janitor {
         Ok(all)
     }
 
-    /// Has every block looked at where it is; the files all of whose blocks are right, and how many blocks nobody can say
-    /// anything of.
+    /// Has every block looked at where it is; the files all of whose blocks are right, and how many blocks
+    /// nobody can say anything of.
     async fn check(&mut self, opened: &[(u64, Vec<pb::Span>)]) -> (Vec<u64>, usize) {
         let mut by_host: BTreeMap<NodeId, Vec<pb::ExpectedBlock>> = BTreeMap::new();
         let mut unseen: BTreeSet<BlockOnDisk> = BTreeSet::new();

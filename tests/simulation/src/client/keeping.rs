@@ -47,8 +47,9 @@ impl Workload {
         }
     }
 
-    /// Whether this run makes names lose old versions while their directories stay whole. Without help that is rare: a collected
-    /// entry without a newer version ends the past of its whole directory, and hides what the names say.
+    /// Whether this run makes names lose old versions while their directories stay whole. Without help that
+    /// is rare: a collected entry without a newer version ends the past of its whole directory, and hides
+    /// what the names say.
     fn thins(&self) -> bool {
         self.port().cluster.bug == Some(Bug::ThinnedIsAbsent)
     }
@@ -86,7 +87,8 @@ impl Workload {
         }
     }
 
-    /// The directory of a snapshot moves away, and its parent is removed (GC-9). That is rare by chance alone.
+    /// The directory of a snapshot moves away, and its parent is removed (GC-9). That is rare by chance
+    /// alone.
     async fn snapshot_and_move(&self) {
         let Some(above) = self.make_for_trap(self.directory()).await else { return };
         let Some(top) = self.make_for_trap(above.1).await else { return };

@@ -1,5 +1,5 @@
-//! Reads the versions of a key with the machines of `client/core/src/versions`, as the client library does. Each call returns `None` if
-//! a request has failed.
+//! Reads the versions of a key with the machines of `client/core/src/versions`, as the client library does.
+//! Each call returns `None` if a request has failed.
 
 use std::ops::ControlFlow;
 

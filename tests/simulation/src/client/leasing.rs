@@ -1,7 +1,7 @@
 //! The workload `leases`: clients take locks and publish under them, and change and watch keys.
 //!
-//! They are bad holders. They stand still, renew at the last moment, publish without looking at the clock, and go away without a word.
-//! [`crate::check::leases`] compares what they note.
+//! They are bad holders. They stand still, renew at the last moment, publish without looking at the clock,
+//! and go away without a word. [`crate::check::leases`] compares what they note.
 
 use std::time::Duration;
 

@@ -1,5 +1,6 @@
-//! The workload `links`: files get hard links on all shards, and are saved through them, while their names are moved, deleted, undeleted
-//! and purged. Each save adds one to the group id, so a look knows whether it sees a version older than an acknowledged one (LN-4).
+//! The workload `links`: files get hard links on all shards, and are saved through them, while their names
+//! are moved, deleted, undeleted and purged. Each save adds one to the group id, so a look knows whether it
+//! sees a version older than an acknowledged one (LN-4).
 
 use eggs_proto::names::{ANCHORED, stub};
 use eggs_proto::pb::crossdir_request::Op as CrossdirOp;

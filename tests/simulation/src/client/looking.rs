@@ -15,7 +15,8 @@ use crate::history::{Claim, Edge, Expect, Outcome};
 use crate::kernel::MILLISECOND;
 use crate::violation::Check;
 
-/// A name is not told of an instant: its directory cannot be read then any more, or what had the name was purged.
+/// A name is not told of an instant: its directory cannot be read then any more, or what had the name was
+/// purged.
 fn not_kept(edge: Edge, at: Time) -> Claim {
     Claim::AnyOf(vec![Claim::NotKept { directory: edge.directory, at }, Claim::Lost { edge, at }])
 }
@@ -341,7 +342,8 @@ impl Workload {
         }
     }
 
-    /// Whether the shard of an inode has the level at which it remembers what was. It may have it, and not say so.
+    /// Whether the shard of an inode has the level at which it remembers what was. It may have it, and not
+    /// say so.
     pub(super) async fn has_past(&self, inode: InodeId, until: u64) -> bool {
         let found = self.attributes_at(inode, None, until).await;
         matches!(found, Ok(Some(attributes)) if attributes.changed_at != 0)

@@ -1,8 +1,8 @@
-//! Clients: each is one task that runs a random workload, call by call, through the loop of `base/wire/core` and the machines of
-//! `client/core`.
+//! Clients: each is one task that runs a random workload, call by call, through the loop of `base/wire/core`
+//! and the machines of `client/core`.
 //!
-//! The task is a future polled by the world whenever something came for it; there is no executor, no
-//! waker and no clock but the world's.
+//! The task is a future polled by the world whenever something came for it; there is no executor, no waker
+//! and no clock but the world's.
 
 pub(crate) mod access;
 mod alone;

@@ -1,8 +1,8 @@
 //! A mount whose programs lock files, with the locks core that ships (MT-14).
 //!
-//! A file has a few cells. A program reads those that it has locked, and stamps them if its lock is exclusive. It may miss an earlier
-//! stamp only if that is never published, because its mount has died or lost its lease. Now and then a mount stands still for longer
-//! than its leases last. `jobs` is the shell.
+//! A file has a few cells. A program reads those that it has locked, and stamps them if its lock is
+//! exclusive. It may miss an earlier stamp only if that is never published, because its mount has died or
+//! lost its lease. Now and then a mount stands still for longer than its leases last. `jobs` is the shell.
 
 mod jobs;
 
@@ -162,7 +162,8 @@ impl Mount {
             let call = LockCall { action, range: self.range(kind), owner, pid: 1, node: NodeId(2), handle };
             self.lock_and_use(key, call).await;
             if port.chance(30) {
-                // It converts its lock, or adds one. It must not wait, since nothing finds deadlocks between hosts.
+                // It converts its lock, or adds one. It must not wait, since nothing finds deadlocks between
+                // hosts.
                 self.lock_and_use(key, LockCall { action: Action::Try, range: self.range(kind), ..call })
                     .await;
             }

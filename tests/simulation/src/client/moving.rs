@@ -1,5 +1,5 @@
-//! Blocks and contents of published files are replaced, as the janitor does; and by clients, to see what comes of several who
-//! do it at once.
+//! Blocks and contents of published files are replaced, as the janitor does; and by clients, to see what
+//! comes of several who do it at once.
 
 use std::sync::Arc;
 
@@ -23,9 +23,9 @@ use crate::history::Outcome;
 use crate::kernel::{MILLISECOND, SECOND};
 
 impl Calls {
-    /// Replaces blocks of a published span by copies elsewhere. The answer of PlaceReplacements comes first, so whoever
-    /// gets that far knows that the blocks were the span's then: `placed` is called. `outrun`: the file's contents may be swapped
-    /// between the copying and its end.
+    /// Replaces blocks of a published span by copies elsewhere. The answer of PlaceReplacements comes first,
+    /// so whoever gets that far knows that the blocks were the span's then: `placed` is called. `outrun`: the
+    /// file's contents may be swapped between the copying and its end.
     pub async fn replace_blocks(
         &self,
         file: InodeId,

@@ -1,7 +1,9 @@
-//! The workload `needs`: clients leave versions with a single need each, while others purge and restripe, and the collector runs.
+//! The workload `needs`: clients leave versions with a single need each, while others purge and restripe, and
+//! the collector runs.
 //!
-//! Each case has two new directories. Its *home* keeps history for ever if the need relies on that. Its *scratch* directory keeps none, and
-//! any client may purge it at any time. A case ends without a [`Promise`] if one of its requests is not acknowledged.
+//! Each case has two new directories. Its *home* keeps history for ever if the need relies on that. Its
+//! *scratch* directory keeps none, and any client may purge it at any time. A case ends without a [`Promise`]
+//! if one of its requests is not acknowledged.
 
 use eggs_client_core::needs::Need;
 use eggs_proto::limits::{IN_USE, PAST_ATTRIBUTES_MAX};

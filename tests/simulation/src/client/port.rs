@@ -1,5 +1,5 @@
-//! The way of a client, or of a daemon as a client of others, into the world: calls go out, replies and timeouts come in. It is
-//! the link of [`ask`](eggs_wire_core::ask::ask), the loop that ships.
+//! The way of a client, or of a daemon as a client of others, into the world: calls go out, replies and
+//! timeouts come in. It is the link of [`ask`](eggs_wire_core::ask::ask), the loop that ships.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -56,8 +56,8 @@ pub(crate) struct Port {
     pub cluster: Rc<Cluster>,
 }
 
-/// A call on its way, or a sleep. It gives the reply, or `None` if that takes too long. When it is dropped, nothing waits for the
-/// reply any more.
+/// A call on its way, or a sleep. It gives the reply, or `None` if that takes too long. When it is dropped,
+/// nothing waits for the reply any more.
 pub(crate) struct Call {
     port: Port,
     tag: u64,

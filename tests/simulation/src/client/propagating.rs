@@ -1,4 +1,5 @@
-//! Totals go up to the root, as in `janitor/src/totals.rs`. This janitor also drops climbs halfway, and sends old reports again.
+//! Totals go up to the root, as in `janitor/src/totals.rs`. This janitor also drops climbs halfway, and sends
+//! old reports again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +14,8 @@ use eggs_proto::{InodeId, ShardId, pb};
 use super::calls::{Calls, GaveUp};
 use crate::bug::Bug;
 
-/// In percent: waves after which a climb is dropped, and requests that are kept, and sent again in a later round.
+/// In percent: waves after which a climb is dropped, and requests that are kept, and sent again in a later
+/// round.
 const DROPS: u32 = 5;
 const REPEATS: u32 = 20;
 const LATE_MAX: usize = 16;

@@ -1,6 +1,8 @@
-//! The purge of a directory without subdirectories, by a user who is admin only there. `eggs_client_core::needs` decides what it spares.
+//! The purge of a directory without subdirectories, by a user who is admin only there.
+//! `eggs_client_core::needs` decides what it spares.
 //!
-//! The purges in `reviving` spare nothing, because they test what shards and the coordinator do with any request.
+//! The purges in `reviving` spare nothing, because they test what shards and the coordinator do with any
+//! request.
 
 use eggs_client_core::needs::{DeadName, Destroyer, Version};
 use eggs_janitor_core::collect::{instants, takes_transaction};
@@ -30,7 +32,8 @@ impl Workload {
         Some(())
     }
 
-    /// Purges the old versions of a file with hard links. No directory of the workload has two links of one file.
+    /// Purges the old versions of a file with hard links. No directory of the workload has two links of one
+    /// file.
     async fn purge_behind_link(&self, link: InodeId) -> Option<()> {
         let stat = Read::Stat(pb::Stat { inode: link.0, at: 0 });
         let ShardAnswer::Stat(reply) = self.read_at(link, stat).await? else { return None };

@@ -1,7 +1,8 @@
-//! The workload `readers`: clients with shared holds look at a few directories again and again, and now and then change them.
+//! The workload `readers`: clients with shared holds look at a few directories again and again, and now and
+//! then change them.
 //!
-//! The changes are those of the other workloads, and all requests pass through [`super::shared_holds`]. Nothing here judges an answer:
-//! `check/readers` compares each one that came from memory with the shard.
+//! The changes are those of the other workloads, and all requests pass through [`super::shared_holds`].
+//! Nothing here judges an answer: `check/readers` compares each one that came from memory with the shard.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -22,7 +23,8 @@ const DIRECTORIES: usize = 5;
 const PHASE: u64 = 4 * SECOND;
 /// In percent: turns with a change, outside the quiet phases.
 const CHANGES: u32 = 55;
-/// In percent: choices of the directory that all clients prefer during a phase. There grants, recalls and writes meet.
+/// In percent: choices of the directory that all clients prefer during a phase. There grants, recalls and
+/// writes meet.
 const HOT: u32 = 60;
 const LOOKS_PER_TURN: usize = 16;
 /// A reader gives up soon, so that it goes on answering from memory while a shard is away.
@@ -110,7 +112,8 @@ impl Workload {
         }
     }
 
-    /// Looks at a name while another client makes it. The directory is new, so no pause keeps the shard from granting it.
+    /// Looks at a name while another client makes it. The directory is new, so no pause keeps the shard from
+    /// granting it.
     async fn race(&self) -> Option<()> {
         let id = self.begin("race".to_owned(), Vec::new());
         let directory = self.own_directory(id).await?;

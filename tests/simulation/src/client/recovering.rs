@@ -1,4 +1,5 @@
-//! What fsck does to the shards of a restored cluster. It would first make the loans that are missing, but no cut may lack one (BK-1).
+//! What fsck does to the shards of a restored cluster. It would first make the loans that are missing, but no
+//! cut may lack one (BK-1).
 
 use eggs_proto::pb::shard_reply::Result as ShardAnswer;
 use eggs_proto::pb::shard_request::Op as Read;

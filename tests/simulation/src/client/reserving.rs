@@ -1,4 +1,5 @@
-//! Files of one span that are written to reserved places (CL-21, SH-27). Only the workloads `leases` and `readers` have them.
+//! Files of one span that are written to reserved places (CL-21, SH-27). Only the workloads `leases` and
+//! `readers` have them.
 
 use std::time::Duration;
 
@@ -29,7 +30,8 @@ impl Calls {
             return Ok(None);
         }
         let Some((kind, encoded)) = only_span(file) else { return Ok(None) };
-        // Here a client writes few files of one kind, so it waits for the places that the library would reserve for later ones.
+        // Here a client writes few files of one kind, so it waits for the places that the library would
+        // reserve for later ones.
         let taken = match self.take_places(kind, file.directory, until).await? {
             None => self.take_places(kind, file.directory, until).await?,
             taken => taken,

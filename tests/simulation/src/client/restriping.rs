@@ -1,4 +1,5 @@
-//! The workload `offsite`. A restripe drops the copies of spans, so there only the janitor restripes, between the rounds of its bucket.
+//! The workload `offsite`. A restripe drops the copies of spans, so there only the janitor restripes, between
+//! the rounds of its bucket.
 
 use std::cell::Cell;
 
@@ -14,7 +15,8 @@ const LOOK_INTERVAL: u64 = 20 * MILLISECOND;
 /// The files of each shard that [`all_shards`] restripes.
 const FILES_OF_SHARD: u32 = 3;
 
-/// The janitor's lock between restripes and the round of its bucket. Both end only with the janitor's process.
+/// The janitor's lock between restripes and the round of its bucket. Both end only with the janitor's
+/// process.
 #[derive(Default)]
 pub(super) struct Gate {
     is_closed: Cell<bool>,
@@ -46,7 +48,8 @@ impl Gate {
     }
 }
 
-/// Restripes the oldest files of every shard, while no janitor runs. The error is about an answer that cannot be.
+/// Restripes the oldest files of every shard, while no janitor runs. The error is about an answer that cannot
+/// be.
 pub(crate) async fn all_shards(port: Port) -> Result<(), String> {
     let calls = Calls::join(port).await.with_secret();
     for shard in calls.port.cluster.shards() {

@@ -1,4 +1,5 @@
-//! The shell of [`SharedHolds`], as in `client/src/connection/`: requests to shards pass through it, and one future runs its jobs.
+//! The shell of [`SharedHoldCache`], as in `client/src/connection/`: requests to shards pass through it, and
+//! one future runs its jobs.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
@@ -104,7 +105,8 @@ impl Reader {
         Ok(answer.map(|(reply, _)| reply))
     }
 
-    /// A real client has one token for its exclusive holds, and all its reads show it. Here each held directory has its own.
+    /// A real client has one token for its exclusive holds, and all its reads show it. Here each held
+    /// directory has its own.
     fn show_token(&self, op: &mut Op) -> u64 {
         let (Op::Walk(pb::Walk { start: directory, token, .. })
         | Op::List(pb::List { directory, token, .. })) = op
@@ -208,7 +210,8 @@ impl Reader {
         }
     }
 
-    /// Runs the jobs beside `work`. Then half of the readers give their leases back, and the others just go away.
+    /// Runs the jobs beside `work`. Then half of the readers give their leases back, and the others just go
+    /// away.
     pub async fn beside(&self, work: impl Future<Output = ()>) {
         let mut jobs = Jobs::default();
         let mut work = pin!(work);

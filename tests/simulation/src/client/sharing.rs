@@ -1,8 +1,9 @@
 //! What a janitor tells the registry and learns from it: its share, and which disks are empty.
 //!
-//! Shares change all the time, since janitors crash, are cut off, wait for shards, and say now and then that they are stuck. Whenever
-//! a janitor or the map calls a disk empty, no span may still have a block that was there before the first search (JA-11, RG-29).
-//! Later blocks do not count: a shard with an old map may place them.
+//! Shares change all the time, since janitors crash, are cut off, wait for shards, and say now and then that
+//! they are stuck. Whenever a janitor or the map calls a disk empty, no span may still have a block that was
+//! there before the first search (JA-11, RG-29). Later blocks do not count: a shard with an old map may place
+//! them.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,8 +33,8 @@ const STUCK: u32 = 5;
 /// So short that most listings have several pages.
 const PAGE: u32 = 3;
 
-/// Disks with at most this many blocks are searched although they stay, because some share has nothing on them. A disk that is
-/// being emptied is in that state only for a moment.
+/// Disks with at most this many blocks are searched although they stay, because some share has nothing on
+/// them. A disk that is being emptied is in that state only for a moment.
 const FEW_BLOCKS: usize = 8;
 
 /// Spans by the id of a block of theirs.

@@ -1,8 +1,8 @@
 //! A thief with an admin's login and a changed client attacks a locked snapshot (BK-7).
 //!
-//! Real servers ask the registry about each of its purges, which reads the shards as a client. Here that client runs before the purge is
-//! sent, and its answer travels with the request. So the answer is older than a real one. Shards and the coordinator take it in by the
-//! code that ships.
+//! Real servers ask the registry about each of its purges, which reads the shards as a client. Here that
+//! client runs before the purge is sent, and its answer travels with the request. So the answer is older than
+//! a real one. Shards and the coordinator take it in by the code that ships.
 
 use eggs_client_core::needs::{DeadName, Destroyer, Version};
 use eggs_janitor_core::collect::{instants, takes_transaction};

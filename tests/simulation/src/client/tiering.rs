@@ -1,4 +1,5 @@
-//! Spans move between the disks and a bucket. `janitor/core` decides the steps; clients take them, so that several meet at one span.
+//! Spans move between the disks and a bucket. `janitor/core` decides the steps; clients take them, so that
+//! several meet at one span.
 
 use std::time::Duration;
 
@@ -20,11 +21,13 @@ use crate::kernel::{MILLISECOND, SECOND};
 
 /// The values of `cloud` and `local`; `None` unsets the word.
 const AGES: [Option<u64>; 6] = [Some(0), Some(0), Some(3 * SECOND), Some(30 * SECOND), Some(NEVER), None];
-/// The spans of a run are small, so each counts as this many times its size. Those under 8 KiB stay on the disks.
+/// The spans of a run are small, so each counts as this many times its size. Those under 8 KiB stay on the
+/// disks.
 const MAGNIFIED: u32 = DROPPED_BYTES_MIN / (8 << 10);
 /// Files that one operation moves.
 const FILES: usize = 3;
-/// In percent: objects that are deleted from the bucket by hand after their proof, before they become a span's copy.
+/// In percent: objects that are deleted from the bucket by hand after their proof, before they become a
+/// span's copy.
 const DELETED: u32 = 10;
 
 /// The policy `block=CLOUD`.
@@ -84,7 +87,8 @@ impl Workload {
         }
     }
 
-    /// Only the root's words move spans here. Those of other directories must not disturb what the directories keep.
+    /// Only the root's words move spans here. Those of other directories must not disturb what the
+    /// directories keep.
     async fn set_tiers(&self) {
         let directory = if self.port().chance(70) { InodeId::ROOT } else { self.directory() };
         let [cloud_ns, local_ns] = [(); 2].map(|()| AGES[self.port().below(AGES.len())]);

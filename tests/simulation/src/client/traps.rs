@@ -1,8 +1,8 @@
-//! Traps for transactions: while the coordinator works on directories, other clients have shards do to them what no lock of the
-//! coordinator forbids.
+//! Traps for transactions: while the coordinator works on directories, other clients have shards do to them
+//! what no lock of the coordinator forbids.
 //!
-//! One client makes a few directories on one shard, sets the trap and begins the transaction. Another one springs it at some moment
-//! in the next seconds, while the coordinator may wait for the answer to a step.
+//! One client makes a few directories on one shard, sets the trap and begins the transaction. Another one
+//! springs it at some moment in the next seconds, while the coordinator may wait for the answer to a step.
 
 use eggs_proto::{InodeId, Time, pb};
 

@@ -1,8 +1,10 @@
-//! The workload `versions`: clients put, delete, drop, lock and read the versions of a few keys, as S3 gateways do. Meanwhile files
-//! expire, directories are removed and revived, an admin purges, and the collector runs.
+//! The workload `versions`: clients put, delete, drop, lock and read the versions of a few keys, as S3
+//! gateways do. Meanwhile files expire, directories are removed and revived, an admin purges, and the
+//! collector runs.
 //!
-//! Buckets keep no history, so only `noncurrent` and locks keep their dead entries. New keys take over from old ones, because each
-//! request without an answer weakens the checks of its key. Every step returns `None` if it was refused or got no answer.
+//! Buckets keep no history, so only `noncurrent` and locks keep their dead entries. New keys take over from
+//! old ones, because each request without an answer weakens the checks of its key. Every step returns `None`
+//! if it was refused or got no answer.
 
 use std::rc::Rc;
 

@@ -25,7 +25,8 @@ impl World {
         (id, self.kernel.rng.random_range(0..host.disks.len()))
     }
 
-    /// People put the disks of a host into one of two failure domains, so that spans become crowded or exposed.
+    /// People put the disks of a host into one of two failure domains, so that spans become crowded or
+    /// exposed.
     pub(crate) fn move_to_rack(&mut self) {
         let id = self.random_disk().0;
         let rack = self.kernel.rng.random_range(0..2);

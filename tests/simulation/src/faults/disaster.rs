@@ -1,7 +1,9 @@
-//! All stores vanish, and the cluster is restored from its disks. The history is cut, and the clients go on in the new cluster.
+//! All stores vanish, and the cluster is restored from its disks. The history is cut, and the clients go on
+//! in the new cluster.
 //!
-//! The seed says what else happens: the old hosts run on for a while (BK-5), the same backup is restored again (BK-4), or the
-//! restored cluster is lost, too. At the end, the stores go back to an earlier state (BK-8).
+//! The seed says what else happens: the old hosts run on for a while (BK-5), the same backup is restored
+//! again (BK-4), or the restored cluster is lost, too. At the end, the stores go back to an earlier state
+//! (BK-8).
 
 use std::rc::Rc;
 
@@ -171,7 +173,8 @@ impl World {
         Some((place, Backup { folder: ledger.folders.borrow().of(place), cut: Rc::clone(cut) }))
     }
 
-    /// Starts the stores from the image, under the same cluster id. The janitor must report the newer backup, and keep it.
+    /// Starts the stores from the image, under the same cluster id. The janitor must report the newer backup,
+    /// and keep it.
     pub(crate) fn go_back(&mut self) -> Result<(), Violation> {
         let Some((image, (place, latest))) = self.disasters.image.take().zip(self.latest_backup()) else {
             return Ok(());
@@ -213,7 +216,8 @@ impl World {
         }
     }
 
-    /// The latest cut on the disks. `None`: faults have left no promised one, or have taken too many of its blocks.
+    /// The latest cut on the disks. `None`: faults have left no promised one, or have taken too many of its
+    /// blocks.
     fn backup_to_restore(&self) -> Result<Option<Backup>, Violation> {
         let ledger = self.common.backups.borrow();
         let is_ours = |cut: &Cut| cut.manifest.cluster_id[..] == self.cluster.id.0[..];
@@ -232,7 +236,8 @@ impl World {
         Ok(cut.spans.iter().all(|(_, span)| self.has_enough_of(span)).then_some(backup))
     }
 
-    /// Faults spare only what the living cluster needs. An erased block counts as there, so that the checkers miss it.
+    /// Faults spare only what the living cluster needs. An erased block counts as there, so that the checkers
+    /// miss it.
     fn has_enough_of(&self, span: &pb::Span) -> bool {
         let Some(blocks) = span.blocks.as_ref().filter(|_| !span.is_object()) else { return true };
         let is_taken = |block: &&pb::Block| {
@@ -282,7 +287,8 @@ impl World {
         Ok(())
     }
 
-    /// The old cluster was only out of reach. Its stores and clients go on, and half of the disks come back to its hosts.
+    /// The old cluster was only out of reach. Its stores and clients go on, and half of the disks come back
+    /// to its hosts.
     fn run_old_hosts(&mut self, block_hosts: &[NodeId], restored: &Cluster) -> Result<(), Violation> {
         self.report.fault("old hosts after a restore");
         let changes = |world: &World| -> u64 {

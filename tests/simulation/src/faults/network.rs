@@ -46,8 +46,9 @@ impl World {
         self.kernel.at(until, Event::Fault(Fault::Mend(partition)));
     }
 
-    /// A random partition: of two nodes, of a machine from the rest, of the machines in two halves, of a machine from a client or
-    /// from another machine; both ways or one, of all traffic or of what stores say to one another.
+    /// A random partition: of two nodes, of a machine from the rest, of the machines in two halves, of a
+    /// machine from a client or from another machine; both ways or one, of all traffic or of what stores say
+    /// to one another.
     fn random_partition(&mut self) -> Partition {
         let nodes: Vec<NodeId> = (0..self.nodes.len()).map(NodeId).collect();
         let (left, right): (Vec<NodeId>, Vec<NodeId>) = match self.kernel.rng.random_range(0..5) {

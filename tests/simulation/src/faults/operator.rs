@@ -95,8 +95,9 @@ impl World {
         Some(set)
     }
 
-    /// People upgrade the stores one by one, and now and then have one go back, for as long as that is possible. A store that joins
-    /// with the old program after the others have closed their directories to it is refused until it is upgraded.
+    /// People upgrade the stores one by one, and now and then have one go back, for as long as that is
+    /// possible. A store that joins with the old program after the others have closed their directories to it
+    /// is refused until it is upgraded.
     pub(super) fn upgrade(&mut self) {
         if !self.chaos {
             return;

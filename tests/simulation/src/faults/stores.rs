@@ -139,8 +139,8 @@ impl World {
         }
     }
 
-    /// Whether every group of this node's kind has three good voters or more, and nothing is left of an earlier
-    /// loss.
+    /// Whether every group of this node's kind has three good voters or more, and nothing is left of an
+    /// earlier loss.
     fn bears_loss_of(&mut self, id: NodeId) -> bool {
         let Some(kind) = self.nodes[id.0].kind() else { return false };
         let Some(map) = self.map() else { return false };

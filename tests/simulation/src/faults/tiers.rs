@@ -1,4 +1,5 @@
-//! The faults of a world with a bucket. They come beside the others, so runs without a bucket keep their seeds.
+//! The faults of a world with a bucket. They come beside the others, so runs without a bucket keep their
+//! seeds.
 
 use rand::Rng;
 

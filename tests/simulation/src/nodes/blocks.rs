@@ -1,4 +1,5 @@
-//! A host of disks, as `eggs-blockd` is: admission and layout are `blockd/core`'s, the disk is virtual. It may also serve a bucket.
+//! A host of disks, as `eggs-blockd` is: admission and layout are `blockd/core`'s, the disk is virtual. It
+//! may also serve a bucket.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,7 +47,8 @@ pub(crate) struct Disk {
     pub lost: bool,
     /// Says that it is full.
     pub full: bool,
-    /// Blocks it had leave to erase. What was written to one of these later came late: its writer had been given up.
+    /// Blocks it had leave to erase. What was written to one of these later came late: its writer had been
+    /// given up.
     pub erased: BTreeSet<BlockId>,
     /// Blocks that faults have damaged: when it starts again it may find that they are none.
     pub damaged: BTreeSet<BlockId>,
@@ -135,7 +137,8 @@ impl BlockHost {
         fence::decide(owner, self.as_owner(), true) == Verdict::Use
     }
 
-    /// Takes over what an earlier cluster had. It tries that with every disk, so only the fence keeps an old host out.
+    /// Takes over what an earlier cluster had. It tries that with every disk, so only the fence keeps an old
+    /// host out.
     fn take_over(&mut self) {
         let (ours, mut bucket) = (self.as_owner(), self.bucket.as_ref().map(|bucket| bucket.borrow_mut()));
         let of_disks = self.disks.iter_mut().map(|disk| &mut disk.owner);

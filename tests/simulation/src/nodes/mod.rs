@@ -1,7 +1,7 @@
 //! The daemons: for each the thin glue that its shell has in async code, once more in plain calls.
 //!
-//! A request is taken, prepared on the state as it is and proposed; a later turn makes it durable and
-//! applies it; the answer is signed and sent. What is in flight when a node crashes is lost with it. What a daemon
+//! A request is taken, prepared on the state as it is and proposed; a later turn makes it durable and applies
+//! it; the answer is signed and sent. What is in flight when a node crashes is lost with it. What a daemon
 //! asks of others goes through [`ask`], as in the daemon itself.
 
 pub(crate) mod blocks;
@@ -81,7 +81,8 @@ impl Cluster {
         pass::key(&<[u8; 32]>::try_from(&self.secret[..]).unwrap_or_default())
     }
 
-    /// Who sends a request: the user whose pass comes with it. Requests without a pass are answered as in an open cluster.
+    /// Who sends a request: the user whose pass comes with it. Requests without a pass are answered as in an
+    /// open cluster.
     pub fn caller(&self, parts: &[Bytes]) -> Caller {
         let pass =
             parts.get(1).and_then(|text| Pass::open(std::str::from_utf8(text).ok()?, &self.pass_key()));
@@ -285,8 +286,8 @@ impl RegistryLine {
         me.timer(kernel, 0, Timer::Expired(BEGUN));
     }
 
-    /// Something has come for one of the daemon's requests: a reply, or that it took too long (`None`). Returns false if nothing waits
-    /// for it.
+    /// Something has come for one of the daemon's requests: a reply, or that it took too long (`None`).
+    /// Returns false if nothing waits for it.
     pub fn arrived(&self, tag: u64, parts: Option<Vec<Bytes>>) -> bool {
         tag == BEGUN || self.port.arrived(tag, parts)
     }
@@ -313,8 +314,9 @@ impl RegistryLine {
     }
 }
 
-/// The last address of the registry in the settings of every daemon. Its host was removed from the cluster, and belongs to another one
-/// now. It is no node of this world: what it says is always the same, and takes no time.
+/// The last address of the registry in the settings of every daemon. Its host was removed from the cluster,
+/// and belongs to another one now. It is no node of this world: what it says is always the same, and takes no
+/// time.
 const REMOVED: NodeId = NodeId(60_000);
 
 fn daemon_port(me: &Me, cluster: &Cluster, seed: u64) -> Port {

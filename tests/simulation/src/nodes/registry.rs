@@ -136,7 +136,8 @@ impl Registry {
         }
     }
 
-    /// A repetition gets its first answer. Of other requests, [`Health`] says whether they are answered at once or logged.
+    /// A repetition gets its first answer. Of other requests, [`Health`] says whether they are answered at
+    /// once or logged.
     fn run(
         &mut self,
         kernel: &mut Kernel,

@@ -1,5 +1,5 @@
-//! Stores pass requests on to their leaders, as `eggs-replica` does: in front of the handlers of all three services, by the rules that
-//! ship ([`relay`]).
+//! Stores pass requests on to their leaders, as `eggs-replica` does: in front of the handlers of all three
+//! services, by the rules that ship ([`relay`]).
 //!
 //! The store's own handler gets such a request from the store itself, so that its reply comes here first.
 

@@ -1,5 +1,5 @@
-//! The blocks of a virtual disk, in segments and a journal as `eggs-blockd` has them: the same records, the same
-//! recovery, its own small store around them.
+//! The blocks of a virtual disk, in segments and a journal as `eggs-blockd` has them: the same records, the
+//! same recovery, its own small store around them.
 
 use std::collections::BTreeSet;
 
@@ -239,7 +239,8 @@ impl Segments {
         }
     }
 
-    /// Removes a block for good: its absence is durable in the journal, and its header says so sooner or later.
+    /// Removes a block for good: its absence is durable in the journal, and its header says so sooner or
+    /// later.
     pub fn erase(&mut self, identity: &Identity, block: BlockId) {
         let Some(place) = self.index.remove(block) else { return };
         self.mark_erased(identity, ToErase { block, place });

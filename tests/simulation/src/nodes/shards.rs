@@ -537,7 +537,8 @@ impl ShardStore {
         Ok(())
     }
 
-    /// As the daemon's housekeeping: files whose writers are gone, and groups that all stores can do more for.
+    /// As the daemon's housekeeping: files whose writers are gone, and groups that all stores can do more
+    /// for.
     fn tidy(&mut self, kernel: &mut Kernel) -> Result<(), String> {
         let now = self.store.clock.now(self.me.wall(kernel));
         for group in self.store.led() {

@@ -33,8 +33,8 @@ pub(crate) enum StateAfter {
     Damaged(GroupId),
     /// As it was some time ago.
     Earlier,
-    /// The process was killed and the machine went on: what the state store was last told is there, now or some time ago,
-    /// and is believed.
+    /// The process was killed and the machine went on: what the state store was last told is there, now or
+    /// some time ago, and is believed.
     Killed {
         earlier: bool,
     },
@@ -159,7 +159,8 @@ impl<M: Machine + Clone + 'static> Store<M> {
         self.stores = Some((log, state, snapshots.crashed()));
     }
 
-    /// The real state store compares each group with its hash at every start. So it finds damage that the last run ended too early to see.
+    /// The real state store compares each group with its hash at every start. So it finds damage that the
+    /// last run ended too early to see.
     fn checked(&self, state: MemoryState) -> MemoryState {
         let has_damage = |group| state.table(GroupId(group)).iter().any(|(_, value)| value[..] == *b"damage");
         // Planted bugs keep the runs of their recorded seeds.
@@ -177,7 +178,8 @@ impl<M: Machine + Clone + 'static> Store<M> {
         self.stores = Some(new_stores(self.bug));
     }
 
-    /// Gives a store that has never run a group, as `eggs_consensus::NewStore` does: one snapshot, in which it is the only voter.
+    /// Gives a store that has never run a group, as `eggs_consensus::NewStore` does: one snapshot, in which
+    /// it is the only voter.
     pub fn restore(&mut self, group: GroupId, table: &MemoryTable) -> Result<(), StorageError> {
         let Some((log, _, snapshots)) = &mut self.stores else { return Err(StorageError::new("is open")) };
         let membership = Membership::founding(&[self.id]);

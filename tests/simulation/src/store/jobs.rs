@@ -1,4 +1,5 @@
-//! What the worker threads of a store do: they check rows and apply long runs, and finish in any order, some turns later.
+//! What the worker threads of a store do: they check rows and apply long runs, and finish in any order, some
+//! turns later.
 
 use eggs_machine::Machine;
 

@@ -51,7 +51,8 @@ fn releases(kernel: &mut Kernel, options: &Options) -> (Release, Release) {
         };
         return (release, release);
     }
-    // All programs were replaced at once, as those of `eggsctl up` are. The cluster switches to today's level in its first seconds.
+    // All programs were replaced at once, as those of `eggsctl up` are. The cluster switches to today's level
+    // in its first seconds.
     let at_once = (Release::V0_1, Release::Today);
     // Clients change directories alone only after that switch.
     if !options.faults || options.bug.is_some_and(Bug::is_of_directories) {

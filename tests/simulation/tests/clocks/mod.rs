@@ -1,7 +1,7 @@
 //! Hosts whose clocks leap, while they run or are off, with the clocks and the registry that ship (RG-43).
 //!
-//! No snapshot may end early, and no collector may run by a wrong time. Once the clocks are right, one command at most must bring the
-//! cluster's date back, and a cluster that was only off needs none.
+//! No snapshot may end early, and no collector may run by a wrong time. Once the clocks are right, one
+//! command at most must bring the cluster's date back, and a cluster that was only off needs none.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! The keeper of quotas and its spenders, with slow shards, lost answers, new keepers and holders (QU-1 to QU-4).
+//! The keeper of quotas and its spenders, with slow shards, lost answers, new keepers and holders (QU-1 to
+//! QU-4).
 //!
 //! The tree is only a number here. `shard/core` tests what operations add to it.
 
@@ -185,7 +186,8 @@ impl World {
     }
 }
 
-/// Even seeds have holders, and odd ones new keepers. A hold that is older than its keeper may exceed the ceiling.
+/// Even seeds have holders, and odd ones new keepers. A hold that is older than its keeper may exceed the
+/// ceiling.
 fn run(seed: u64, bug: Option<Bug>) -> Result<World, &'static str> {
     let now = Time(1 << 60);
     let mut world = World {

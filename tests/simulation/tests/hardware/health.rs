@@ -1,5 +1,6 @@
-//! Draws hardware and a history of its events, with the real registry, shard and janitor's gate, and compares `healthy`, `can lose` and `df`
-//! with the truth after each event (ADR 0090). The truth is found by trying all losses, and by writing.
+//! Draws hardware and a history of its events, with the real registry, shard and janitor's gate, and compares
+//! `healthy`, `can lose` and `df` with the truth after each event (ADR 0090). The truth is found by trying
+//! all losses, and by writing.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,5 +1,6 @@
-//! Draws hardware and a history of adding, filling and losing, and compares what `can lose`, `may-stop` and `df` claim with the truth
-//! (ADR 0084). The truth is found by trying losses and by filling the drives, without the model.
+//! Draws hardware and a history of adding, filling and losing, and compares what `can lose`, `may-stop` and
+//! `df` claim with the truth (ADR 0084). The truth is found by trying losses and by filling the drives,
+//! without the model.
 //!
 //! `EGGS_TEST_SEED` replays one history, and `EGGS_TEST_ROUNDS` sets their number.
 
@@ -223,8 +224,9 @@ impl Rack {
         assert!(has_finding(&self.map(), Kind::Full));
     }
 
-    /// No code stores more than is left after a loss that it survives. Stripes are at most 4+1, 4+2 or 6+3, and a host has no more blocks
-    /// of one than its parity. So after the loss of some drives, a share of any host or of all that is left is still parity.
+    /// No code stores more than is left after a loss that it survives. Stripes are at most 4+1, 4+2 or 6+3,
+    /// and a host has no more blocks of one than its parity. So after the loss of some drives, a share of any
+    /// host or of all that is left is still parity.
     fn bytes_possible(&self) -> u64 {
         let (drive, parity, hosts) = self.promise();
         let mut sizes = BTreeMap::<(String, String), u64>::new();

@@ -1,4 +1,5 @@
-//! Drawn hardware under one real shard, with the registry's view of it and the janitor's decisions. Blocks have sizes, and no bytes.
+//! Drawn hardware under one real shard, with the registry's view of it and the janitor's decisions. Blocks
+//! have sizes, and no bytes.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};

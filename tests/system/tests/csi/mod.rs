@@ -1,4 +1,5 @@
-//! The CSI driver, called over its socket as the sidecars of Kubernetes call it. Tests that mount are in `root`.
+//! The CSI driver, called over its socket as the sidecars of Kubernetes call it. Tests that mount are in
+//! `root`.
 
 mod api;
 mod copies;

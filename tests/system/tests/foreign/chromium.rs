@@ -1,5 +1,6 @@
-//! The dashboard in Chromium. Each test starts a closed cluster, and runs a script of `gateways/dashboard/web/test/` against it.
-//! The scripts save screenshots in the directory that `EGGS_TEST_SCREENSHOTS` names.
+//! The dashboard in Chromium. Each test starts a closed cluster, and runs a script of
+//! `gateways/dashboard/web/test/` against it. The scripts save screenshots in the directory that
+//! `EGGS_TEST_SCREENSHOTS` names.
 
 use std::process::Command;
 

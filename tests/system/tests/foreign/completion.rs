@@ -61,7 +61,8 @@ fn names_in_the_cluster_are_completed() {
     assert_eq!(answer(&ctl, &["eggsctl undelete /doc"]), ["only", "/documents/"]);
     assert_eq!(answer(&ctl, &["eggsctl undelete /x --to /documents/t"]), ["only", "/documents/there"]);
 
-    // More than a shell can show: it must not take what the first of them have in common for all that there is.
+    // More than a shell can show: it must not take what the first of them have in common for all that there
+    // is.
     let many = folder.path().join("many");
     fs::create_dir(&many).unwrap();
     for number in 0..1200 {

@@ -13,7 +13,8 @@ fn cache() {
 
 fn reader_with_aws() -> Reader {
     let mut reader = Reader::default();
-    // An old `aws` ignores the endpoint. With a proxy that is not there, it fails and does not turn to Amazon.
+    // An old `aws` ignores the endpoint. With a proxy that is not there, it fails and does not turn to
+    // Amazon.
     reader.set("HTTPS_PROXY", format!("http://{}", reserve_port()));
     reader
 }

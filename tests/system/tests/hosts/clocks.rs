@@ -1,4 +1,5 @@
-//! The cluster's time: programs of earlier versions send their own clocks, which may be wrong. Health says so, and everything goes on.
+//! The cluster's time: programs of earlier versions send their own clocks, which may be wrong. Health says
+//! so, and everything goes on.
 
 use std::net::SocketAddr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -68,7 +69,8 @@ fn time_that_an_old_program_has_moved_is_said_and_hinders_nobody() {
     assert_eq!(names(Time::ZERO), ["after", "before"]);
     assert!(client.now() > Time(wall().as_nanos() as u64), "it follows the servers");
     assert_eq!(names(client.now()), ["after", "before"]);
-    // Ages are counted by the cluster's time, by which the file died a moment ago: by this host's clock it will in half a minute.
+    // Ages are counted by the cluster's time, by which the file died a moment ago: by this host's clock it
+    // will in half a minute.
     up.ctl().ok("create-test-file /gone");
     up.ctl().ok("rm /gone");
     up.ctl().ok("purge --older-than 1ns --yes /gone");

@@ -199,7 +199,8 @@ fn what_is_due_is_counted_in_all_directories() {
 #[test]
 fn a_pause_stops_collection_in_the_middle_of_a_directory() {
     const VERSIONS: usize = 40_000;
-    /// The janitor hears of a pause at once, and reports within two seconds. It looks at the policies of a directory again after ten.
+    /// The janitor hears of a pause at once, and reports within two seconds. It looks at the policies of a
+    /// directory again after ten.
     const STOPS_WITHIN: Duration = Duration::from_secs(8);
     let folder = scratch();
     let up = start_to_watch(&folder.path().join("data"));

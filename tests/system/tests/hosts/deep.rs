@@ -1,4 +1,5 @@
-//! Trees that are deeper than paths are long, here and in the cluster: every command that walks gets to their ends.
+//! Trees that are deeper than paths are long, here and in the cluster: every command that walks gets to their
+//! ends.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -6,7 +7,8 @@ use std::process::Command;
 
 use eggs_tests::{Ctl, Outcome, TOO_LONG, Up, assert_same_tree, program, run, scratch, sized};
 
-/// Two chains of directories are moved into each other. Each has a path of this length, and both together are too long for one.
+/// Two chains of directories are moved into each other. Each has a path of this length, and both together are
+/// too long for one.
 const CHAIN_BYTES: usize = 2500;
 /// Directories that `mkdir -p` makes in one request.
 const AT_ONCE: usize = 250;

@@ -177,7 +177,8 @@ fn a_file_of_each_layout_is_stored_and_read_back() {
     });
     ctl.assert_clean();
 
-    // One directory has a layout of its own, and another one wants disks that are not there for its larger blocks.
+    // One directory has a layout of its own, and another one wants disks that are not there for its larger
+    // blocks.
     ctl.ok("mkdir /own /cold");
     drop(ctl.run(["policy", "set", "/own", "span=64M:2+1"]).code(0));
     drop(ctl.run(["policy", "set", "/cold", "block=1M:FLASH,HDD"]).code(0));

@@ -1,5 +1,5 @@
-//! Rounds of harm under a load: block services killed, disks deleted, bits flipped. After each the janitor makes everything
-//! whole again, and in the end every file that was acknowledged is there, byte for byte.
+//! Rounds of harm under a load: block services killed, disks deleted, bits flipped. After each the janitor
+//! makes everything whole again, and in the end every file that was acknowledged is there, byte for byte.
 //!
 //! A short run belongs to every test run; `EGGS_TEST_ROUNDS=20` is the long one.
 
@@ -22,7 +22,8 @@ use rand::seq::IndexedRandom as _;
 /// Rounds of a run that nobody asked to be longer.
 const ROUNDS: u32 = 3;
 const WRITERS: u64 = 4;
-/// Files a writer keeps: it removes the oldest for each new one, so that a look at all of them takes as long in every round.
+/// Files a writer keeps: it removes the oldest for each new one, so that a look at all of them takes as long
+/// in every round.
 const FILES_KEPT: usize = 60;
 /// A disk that is gone is given up after this.
 const LOST_AFTER: &str = "2s";
@@ -55,7 +56,8 @@ fn what_was_acknowledged_outlives_kills_lost_disks_and_flipped_bits() {
         .collect();
     let mut random = rng("harm");
     for round in 0..rounds {
-        // Removed files stay in history, and are repaired too. Without a purge, each lost disk would take longer than the one before.
+        // Removed files stay in history, and are repaired too. Without a purge, each lost disk would take
+        // longer than the one before.
         if round > 0 && round % 3 == 0 {
             daemons.ctl().with_secret(daemons.secret()).ok("purge --yes /load");
         }
@@ -97,7 +99,8 @@ fn what_was_acknowledged_outlives_kills_lost_disks_and_flipped_bits() {
     }
     // Files that were in writing when bits flipped have been looked at by nobody yet.
     mended(&daemons);
-    // The writers remove their oldest files, so a damaged file may have gone without a repair. Now only the janitor can help.
+    // The writers remove their oldest files, so a damaged file may have gone without a repair. Now only the
+    // janitor can help.
     until("a flipped bit damages a file", TOO_LONG, || {
         let host = *HOSTS.choose(&mut random).unwrap();
         flip_bits(&daemons.disk(host, random.random_range(0..DISKS)), &mut random);
@@ -125,7 +128,8 @@ fn janitor(daemons: &Daemons) -> Process {
     Process::spawn("janitor", &mut command)
 }
 
-/// Writes files of all sizes, and reads what it wrote before, until it is told to stop. Whoever may read may not read wrong.
+/// Writes files of all sizes, and reads what it wrote before, until it is told to stop. Whoever may read may
+/// not read wrong.
 async fn write(
     client: Client,
     writer: u64,

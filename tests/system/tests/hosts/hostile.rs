@@ -388,7 +388,8 @@ fn wrong_in_one_way(shard: SocketAddr, crossdir: SocketAddr, registry: SocketAdd
     }
 }
 
-/// Numbers of operations, in the messages of the shards, the coordinator and the registry, and of the writes of a shard.
+/// Numbers of operations, in the messages of the shards, the coordinator and the registry, and of the writes
+/// of a shard.
 type Operations = [&'static [u32]; 4];
 /// What everybody may ask for in an open cluster. All others need the cluster secret.
 const OPEN: Operations = [
@@ -411,7 +412,8 @@ const CLOSED: Operations = [
     ],
     OPEN[3],
 ];
-/// The registry's `GetPass` and `Join`. Everybody may ask for them, but what is asked here shows no login and no invitation.
+/// The registry's `GetPass` and `Join`. Everybody may ask for them, but what is asked here shows no login and
+/// no invitation.
 const WAYS_IN: [u32; 2] = [21, 26];
 
 /// The encoded request with an empty operation of that number; `None`: there is no such operation.
@@ -426,7 +428,8 @@ fn with_operation<M: Message + Default>(
     M::decode(&bytes[..]).is_ok_and(is_known).then_some(bytes)
 }
 
-/// Every operation there is, without the secret and with a wrong one. Only those in `allowed` are not refused.
+/// Every operation there is, without the secret and with a wrong one. Only those in `allowed` are not
+/// refused.
 fn without_secret([shard, crossdir, registry]: [SocketAddr; 3], known: &Known, allowed: &Operations) {
     let [mut shards, mut coordinator, mut registry] = [shard, crossdir, registry].map(Connection::open);
     for secret in [&b""[..], &[1; 32], &[0; 4096]] {

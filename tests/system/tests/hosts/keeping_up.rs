@@ -1,6 +1,7 @@
 //! Collection keeps up with writers, is cheap, and health says when it is behind (GC-10, GC-11).
 //!
-//! The two tests that are ignored measure, and need a release build. `docs/internals/hacking.md` has their commands.
+//! The two tests that are ignored measure, and need a release build. `docs/internals/hacking.md` has their
+//! commands.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
@@ -71,7 +72,8 @@ async fn fill(client: &Client, path: &str, files: u64) {
     }
 }
 
-/// Under `versions=0` everything deleted is due at once, and a directory whose look leaves something is looked at again a day later.
+/// Under `versions=0` everything deleted is due at once, and a directory whose look leaves something is
+/// looked at again a day later.
 #[test]
 fn a_deleted_tree_goes_in_one_visit() {
     const LEVELS: usize = 60;
@@ -283,7 +285,8 @@ fn writer(kind: &str, up: &Up, folder: &Path) -> Box<dyn Fn() -> u64 + Send> {
 #[ignore = "takes twenty minutes"]
 fn what_is_due_stays_bounded_beside_a_steady_writer() {
     const SAMPLE: Duration = Duration::from_secs(30);
-    /// The collector works as hard as it can when it is 90 s late. No name may wait for longer than this many samples.
+    /// The collector works as hard as it can when it is 90 s late. No name may wait for longer than this many
+    /// samples.
     const SAMPLES_LATE_MAX: usize = 8;
     let folder = scratch();
     let seconds = Duration::from_secs(sized("EGGS_TEST_SECONDS", 1200));

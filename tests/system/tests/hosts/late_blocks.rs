@@ -1,5 +1,5 @@
-//! Writes beside a host that does not answer: its blocks go elsewhere, and the next files do not wait for it (CL-20). How long the first
-//! file waits is only printed here; the simulation checks it.
+//! Writes beside a host that does not answer: its blocks go elsewhere, and the next files do not wait for it
+//! (CL-20). How long the first file waits is only printed here; the simulation checks it.
 
 use std::collections::BTreeSet;
 use std::net::TcpListener;
@@ -52,8 +52,8 @@ async fn blocks(client: &Client, file: InodeId) -> Vec<pb::Block> {
     client.spans(file).await.unwrap().remove(0).blocks.unwrap().blocks
 }
 
-/// Reads the files, which must have no block on `away`. Returns how many of them had blocks placed twice: a shard numbers the blocks of a
-/// span in a row, and a block that is placed again gets a new number.
+/// Reads the files, which must have no block on `away`. Returns how many of them had blocks placed twice: a
+/// shard numbers the blocks of a span in a row, and a block that is placed again gets a new number.
 async fn placed_twice(client: &Client, files: &[Published], away: &BTreeSet<u64>) -> usize {
     let mut reader = client.read_many(files.iter().map(|file| file.inode));
     let mut count = 0;

@@ -1,4 +1,5 @@
-//! `eggsctl lock`, `eggsctl key`, and the library's guards, with holders and clusters that die or stand still.
+//! `eggsctl lock`, `eggsctl key`, and the library's guards, with holders and clusters that die or stand
+//! still.
 
 use std::process::Command;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Files that share contents stay right through repair, restripe, collection and fsck, and when all is purged no block is left.
+//! Files that share contents stay right through repair, restripe, collection and fsck, and when all is purged
+//! no block is left.
 
 mod fsck;
 mod fsx;

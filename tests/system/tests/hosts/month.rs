@@ -1,7 +1,8 @@
-//! Saves like those of a month, under a policy that keeps little. In the end the disks are as full as what is kept needs.
+//! Saves like those of a month, under a policy that keeps little. In the end the disks are as full as what is
+//! kept needs.
 //!
-//! The test runs for a minute, or for `EGGS_TEST_SECONDS`. A run of 5400 seconds keeps deleted files for an hour, which is the least
-//! that a real cluster keeps them.
+//! The test runs for a minute, or for `EGGS_TEST_SECONDS`. A run of 5400 seconds keeps deleted files for an
+//! hour, which is the least that a real cluster keeps them.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
@@ -17,11 +18,13 @@ const SAVES_MAX: u64 = 6000;
 const SAVES_PER_SECOND_MAX: u64 = 10;
 const SAMPLES: u32 = 30;
 const DOCUMENTS: u32 = 200;
-/// The collector looks at a directory again after 1/32 of the time for which it keeps anything. Twice as much is allowed, and this.
+/// The collector looks at a directory again after 1/32 of the time for which it keeps anything. Twice as much
+/// is allowed, and this.
 const LATE: Duration = Duration::from_secs(30);
 /// What a measured time may be wrong by.
 const MEASURED: Duration = Duration::from_secs(1);
-/// The disks also have the headers of blocks, and parts of pages of those that were erased: half as much again, and this.
+/// The disks also have the headers of blocks, and parts of pages of those that were erased: half as much
+/// again, and this.
 const ROOM_MORE: u64 = 64 << 20;
 
 /// A version of a document.
@@ -39,7 +42,8 @@ struct Month {
 }
 
 impl Month {
-    /// Some documents are saved much more often than others. Some programs replace a file, others write a new one and move it there.
+    /// Some documents are saved much more often than others. Some programs replace a file, others write a new
+    /// one and move it there.
     async fn save(&mut self, number: u32) {
         let mut rng = rng(&format!("save {number}"));
         let document = rng.random_range(0..DOCUMENTS).min(rng.random_range(0..DOCUMENTS));

@@ -1,4 +1,5 @@
-//! Files and directories move between directories while others look: at no instant are they in both, or in none.
+//! Files and directories move between directories while others look: at no instant are they in both, or in
+//! none.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

@@ -1,4 +1,5 @@
-//! docs/reference/commands.md has the help of the programs, and docs/reference/metrics.md the metrics that they export.
+//! docs/reference/commands.md has the help of the programs, and docs/reference/metrics.md the metrics that
+//! they export.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;

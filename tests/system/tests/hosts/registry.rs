@@ -1,4 +1,5 @@
-//! The registry with real clients and hosts: what many clients cost it, an answer that is lost, and a leader that changes.
+//! The registry with real clients and hosts: what many clients cost it, an answer that is lost, and a leader
+//! that changes.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -25,7 +26,8 @@ fn sized(variable: &str, default: u32) -> u32 {
     std::env::var(variable).map_or(default, |text| text.parse().expect("a number"))
 }
 
-/// What a quiet mount does: it looks at a name every 2 s, which keeps its routes in use, and sends heartbeats.
+/// What a quiet mount does: it looks at a name every 2 s, which keeps its routes in use, and sends
+/// heartbeats.
 async fn as_a_mount(client: Client, number: u32, after: Duration) {
     const PAUSE: Duration = Duration::from_secs(2);
     tokio::time::sleep(after).await;
@@ -97,8 +99,8 @@ fn many_clients_of_a_busy_cluster_cost_few_maps() {
     up.stop();
 }
 
-/// A port that leads to `to`. It ends the connection instead of passing on the first answer that contains `mark`, and then
-/// sets the flag.
+/// A port that leads to `to`. It ends the connection instead of passing on the first answer that contains
+/// `mark`, and then sets the flag.
 fn losing_port(to: SocketAddr, mark: &'static [u8]) -> (SocketAddr, Arc<AtomicBool>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();

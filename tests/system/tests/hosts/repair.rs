@@ -286,8 +286,8 @@ fn a_host_that_is_gone_with_all_its_disks_is_repaired_unasked() {
     let ctl = daemons.ctl().with_secret(daemons.secret()).in_folder(folder.path());
     let disks = || ctl.ok("disk ls --json").json().as_array().unwrap().clone();
     until("three hosts with disks", LIMIT, || (disks().len() == 12).then_some(()));
-    // The shards hear of them a moment later. Before that, one host may get more blocks of a file than its parity makes
-    // up for. Such files must be gone for good: also deleted ones are repaired.
+    // The shards hear of them a moment later. Before that, one host may get more blocks of a file than its
+    // parity makes up for. Such files must be gone for good: also deleted ones are repaired.
     until("no more than two blocks of a file on a host", LIMIT, || {
         ctl.ok("put -r source /data");
         let files = ctl.ok("stat --json /data/* /data/below/*").json();

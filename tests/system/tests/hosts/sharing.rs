@@ -99,8 +99,8 @@ impl Cluster {
         blocks(&files).filter(|block| block["failure_domain"] == host).count()
     }
 
-    /// Purges the files that would be lost with a host, and returns how many blocks the others have there. On a busy machine, a
-    /// writer may have taken a host for silent and put its blocks elsewhere.
+    /// Purges the files that would be lost with a host, and returns how many blocks the others have there. On
+    /// a busy machine, a writer may have taken a host for silent and put its blocks elsewhere.
     fn prepare_to_lose(&self, host: &str) -> u64 {
         let mut left = 0;
         for file in self.ctl.ok("stat --json /data/*").json().as_array().unwrap() {
@@ -149,8 +149,8 @@ fn blocks(stat: &Value) -> impl Iterator<Item = &Value> {
     spans.filter_map(|span| span["blocks"].as_array()).flatten()
 }
 
-/// No janitor has done more than 1.6 times an equal part, nor less than 0.4 times. With 100 files for each, that is six standard
-/// deviations.
+/// No janitor has done more than 1.6 times an equal part, nor less than 0.4 times. With 100 files for each,
+/// that is six standard deviations.
 fn assert_shared(what: &str, bytes: &[u64]) {
     let all = bytes.iter().sum::<u64>();
     let count = bytes.len() as u64;

@@ -1,4 +1,5 @@
-//! Daemons that start: as their units say, in any order, where others can reach them, and with few files open.
+//! Daemons that start: as their units say, in any order, where others can reach them, and with few files
+//! open.
 
 use std::fs;
 use std::net::TcpListener;

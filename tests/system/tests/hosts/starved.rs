@@ -8,8 +8,9 @@ use std::time::{Duration, Instant};
 use eggs_tests::{Up, bytes, scratch, sized};
 use rustix::process::{Pid, Signal, kill_process};
 
-/// The cluster gets one part in this many of a core. The soak sets `EGGS_TEST_CORE_PARTS=10`. A development build needs several times the
-/// CPU of a release build, so a tenth of a slow core would be too close to its limit for a test that must never fail by chance.
+/// The cluster gets one part in this many of a core. The soak sets `EGGS_TEST_CORE_PARTS=10`. A development
+/// build needs several times the CPU of a release build, so a tenth of a slow core would be too close to its
+/// limit for a test that must never fail by chance.
 const CORE_PARTS: u64 = 5;
 /// The unit of the CPU times in /proc.
 const CLOCK_TICK: Duration = Duration::from_millis(10);
@@ -17,7 +18,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(5);
 /// Only ends a test that hangs. A development build starts in about a minute.
 const START_MAX: Duration = Duration::from_secs(600);
 
-/// Limits the CPU time of a process with SIGSTOP and SIGCONT, until it is dropped. Unlike a cgroup, this needs no privileges.
+/// Limits the CPU time of a process with SIGSTOP and SIGCONT, until it is dropped. Unlike a cgroup, this
+/// needs no privileges.
 struct Throttle {
     is_done: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,

@@ -1,4 +1,5 @@
-//! Steps of the coordinator share a stream to their host. Coordinators of 0.2.0 and 0.3.0 send several in one call.
+//! Steps of the coordinator share a stream to their host. Coordinators of 0.2.0 and 0.3.0 send several in one
+//! call.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,5 @@
-//! What systemd and people rely on to end a service: the watchdog, a second signal, and the abort after a panic.
+//! What systemd and people rely on to end a service: the watchdog, a second signal, and the abort after a
+//! panic.
 
 use std::fs::File;
 use std::net::SocketAddr;
@@ -17,8 +18,8 @@ use rustix::process::Signal;
 
 const IS_STUCK: &str = "makes no progress";
 
-/// systemd's end of the watchdog. Like systemd it reads all the time: the socket holds only ten messages, and a daemon waits to say
-/// that it is ready.
+/// systemd's end of the watchdog. Like systemd it reads all the time: the socket holds only ten messages, and
+/// a daemon waits to say that it is ready.
 struct Supervisor(Arc<AtomicUsize>);
 
 impl Supervisor {

@@ -1,4 +1,5 @@
-//! Files in writing: their writers are told to end, are killed, or say nothing while disks are emptied under them.
+//! Files in writing: their writers are told to end, are killed, or say nothing while disks are emptied under
+//! them.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -153,7 +154,8 @@ fn a_tree_that_is_told_to_end_leaves_nothing_in_writing() {
     assert_eq!(runtime.block_on(in_writing(&client)), []);
 }
 
-/// By the real clock: the machines that decide it are tested on virtual time (`client/core/src/keepalive.rs`, the shard's tests).
+/// By the real clock: the machines that decide it are tested on virtual time (`client/core/src/keepalive.rs`,
+/// the shard's tests).
 #[test]
 #[ignore = "takes a quarter of an hour"]
 fn a_silent_writer_is_kept() {
@@ -163,7 +165,8 @@ fn a_silent_writer_is_kept() {
     let mut silent = runtime.block_on(client.create("/silent", &CreateOptions::default())).unwrap();
     runtime.block_on(silent.write(&bytes(3 << 20 | 1, 1))).unwrap();
     let deadline = || Duration::from_nanos(runtime.block_on(in_writing(&client))[0].deadline);
-    // Spans that are still being stored extend the deadline by a few seconds. Only the keepalive extends it by minutes.
+    // Spans that are still being stored extend the deadline by a few seconds. Only the keepalive extends it
+    // by minutes.
     let extended = deadline() + KEEP_AFTER / 2;
     until("its deadline is pushed out", KEEP_AFTER + LIMIT, || {
         // Not in a hurry.

@@ -78,7 +78,8 @@ fn copies_have_the_attributes_and_times_of_their_originals() {
     up.stop();
 }
 
-/// Trees that an earlier version stored have no attributes in the cluster, while people tag and rate their files.
+/// Trees that an earlier version stored have no attributes in the cluster, while people tag and rate their
+/// files.
 #[test]
 fn attributes_that_only_the_destination_has_stay() {
     let folder = scratch();

@@ -1,7 +1,7 @@
 //! Who gets in: a closed cluster answers those that it knows, and refuses strangers.
 //!
-//! For most of these tests the stranger is another user of this machine: that user runs either some of the programs, or the cluster. This
-//! needs root.
+//! For most of these tests the stranger is another user of this machine: that user runs either some of the
+//! programs, or the cluster. This needs root.
 
 mod areas;
 mod closing;

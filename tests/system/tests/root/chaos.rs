@@ -1,6 +1,7 @@
 //! `eggsctl chaos`, with real mounts over a scratch folder.
 //!
-//! Where an answer must be stale, the delay is an hour, and `chaos settle` ends it. So no test depends on the speed of the machine.
+//! Where an answer must be stale, the delay is an hour, and `chaos settle` ends it. So no test depends on the
+//! speed of the machine.
 
 mod hunts;
 mod mounts;
@@ -17,7 +18,8 @@ use tempfile::TempDir;
 /// Knobs with which nothing becomes visible by itself.
 const LATE: &str = "--meta-ttl 1h --write-delay 1h --rename-delay 1h";
 
-/// A scratch folder with a `backing`. Commands run in it, and all that they have mounted there is removed with it.
+/// A scratch folder with a `backing`. Commands run in it, and all that they have mounted there is removed
+/// with it.
 struct Scene {
     folder: TempDir,
     watchdogs: Vec<Watchdog>,

@@ -1,7 +1,8 @@
 //! The Helm chart and the compose file, run without a container engine.
 //!
-//! The tests take commands, variables, users, volumes and probes from what `helm template` and `docker compose config` print, and run
-//! them in namespaces ([`node`]). They do not build the image, and they only imitate what Kubernetes and Docker do with these files.
+//! The tests take commands, variables, users, volumes and probes from what `helm template` and
+//! `docker compose config` print, and run them in namespaces ([`node`]). They do not build the image, and
+//! they only imitate what Kubernetes and Docker do with these files.
 
 mod chart;
 mod compose;
@@ -19,7 +20,8 @@ fn output(tool: &str, arguments: &[&str], input: &[u8]) -> Vec<u8> {
     outcome.stdout
 }
 
-/// Makes a key in the container of a host, and stores an object from there. `gateway` has options of curl, and then its URL.
+/// Makes a key in the container of a host, and stores an object from there. `gateway` has options of curl,
+/// and then its URL.
 fn store_over_s3(node: &Node, host: &Container, gateway: &str) {
     let exec = |words: &str| node.exec_ok(host, &words.split(' ').collect::<Vec<_>>());
     exec("eggsctl mkdir /bucket");

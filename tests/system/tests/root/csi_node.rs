@@ -30,7 +30,8 @@ struct Node {
     folder: TempDir,
 }
 
-/// Makes a call of the node service twice, as a kubelet does that has missed the answer. Repeats it while it is told to.
+/// Makes a call of the node service twice, as a kubelet does that has missed the answer. Repeats it while it
+/// is told to.
 macro_rules! call {
     ($node:expr, $name:literal, $request:expr => $reply:ty) => {{
         let caller = Caller::new(&$node.path("csi.sock"));
@@ -230,7 +231,8 @@ fn every_call_can_be_repeated_and_a_pod_without_root_writes() {
 
 #[test]
 fn a_writer_outlives_restarts_of_the_plugin_and_of_the_mounter() {
-    // It is a process of its own: while no mounter runs, a process with an open file there could not start another one.
+    // It is a process of its own: while no mounter runs, a process with an open file there could not start
+    // another one.
     const WRITER: &str = "n=0; while [ ! -e stop ]; do n=$((n+1)); \
                           echo $n | dd of=pod/$n conv=fsync status=none 2>>errors && echo $n >>synced; done; true";
     let mut node = Node::start();

@@ -1,4 +1,5 @@
-//! Half a network: a client does not reach one host of three, or two hosts do not reach each other (CL-18, RG-30, WI-15).
+//! Half a network: a client does not reach one host of three, or two hosts do not reach each other (CL-18,
+//! RG-30, WI-15).
 //!
 //! Needs root and network namespaces. `EGGS_TEST_SECONDS` says how long each cut lasts at least.
 
@@ -80,8 +81,9 @@ impl Cluster {
         (0..HOSTS).flat_map(|host| ["shuckle", "shard", "crossdir"].map(|part| of(host, part))).sum()
     }
 
-    /// Cuts `from` (`None`: the clients) from host `to`, runs `meanwhile`, and mends the cut. Beside the load, a program at `from` writes
-    /// and reads files with blocks. Every operation that has begun ends before the cut does.
+    /// Cuts `from` (`None`: the clients) from host `to`, runs `meanwhile`, and mends the cut. Beside the
+    /// load, a program at `from` writes and reads files with blocks. Every operation that has begun ends
+    /// before the cut does.
     fn cut(
         &self,
         load: &Load,

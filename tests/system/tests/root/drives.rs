@@ -1,4 +1,5 @@
-//! Clusters on file systems of their own, with no policy: from one drive to three hosts, and until unequal drives are full (ADR 0084).
+//! Clusters on file systems of their own, with no policy: from one drive to three hosts, and until unequal
+//! drives are full (ADR 0084).
 
 pub(super) mod health;
 mod model;
@@ -15,7 +16,8 @@ use eggs_tests::{
 const MIB: u64 = 1 << 20;
 const LARGE_BYTES: usize = 700_000;
 
-/// A tmpfs, which is a device of its own. One that is mounted over another takes that away until it is dropped.
+/// A tmpfs, which is a device of its own. One that is mounted over another takes that away until it is
+/// dropped.
 struct Drive(PathBuf);
 
 impl Drive {

@@ -1,5 +1,5 @@
-//! One set of tests of drives, which runs on ext4, XFS and btrfs. To add a test, write a function that takes the file system, and list
-//! it in `on_each_file_system!`.
+//! One set of tests of drives, which runs on ext4, XFS and btrfs. To add a test, write a function that takes
+//! the file system, and list it in `on_each_file_system!`.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -143,8 +143,8 @@ fn a_purge_frees_the_space_that_it_reports(file_system: FileSystem) {
     assert_eq!(reported, 7000 * 320);
     until_freed(before, reported);
 
-    // Too few of these blocks are purged for a compaction, so their holes must free the space. The medium ones are written in batches,
-    // and the large ones are streamed.
+    // Too few of these blocks are purged for a compaction, so their holes must free the space. The medium
+    // ones are written in batches, and the large ones are streamed.
     put_tree(&ctl, folder, "mixed", &[[400_000; 40].as_slice(), &[1_200_001; 10]].concat());
     let before = used_bytes();
     let reported = purge(&ctl, folder, "mixed", (0..50).step_by(10));

@@ -1,7 +1,8 @@
-//! Full disks. Of one that metadata has filled: removing works, gives the space back, and the service lives through it.
+//! Full disks. Of one that metadata has filled: removing works, gives the space back, and the service lives
+//! through it.
 //!
-//! The rounds scale by `EGGS_TEST_ROUNDS`, `EGGS_TEST_MIB` (the file system) and `EGGS_TEST_ROOM_MIB` (what a file that stays leaves
-//! of it for metadata).
+//! The rounds scale by `EGGS_TEST_ROUNDS`, `EGGS_TEST_MIB` (the file system) and `EGGS_TEST_ROOM_MIB` (what a
+//! file that stays leaves of it for metadata).
 
 use std::fs;
 use std::path::Path;
@@ -106,8 +107,8 @@ fn the_smallest_disk_of_three_hosts_is_not_filled_by_the_others() {
     up.stop();
 }
 
-/// Adds trees until the cluster has refused them for a while, or `most` are there. Returns their number. With fewer than `least` it
-/// tries for longer, because a store may still be freeing the space of the last purge.
+/// Adds trees until the cluster has refused them for a while, or `most` are there. Returns their number. With
+/// fewer than `least` it tries for longer, because a store may still be freeing the space of the last purge.
 fn fill(ctl: &Ctl, round: u32, least: u64, most: u64) -> u64 {
     let mut trees = 0;
     let mut accepted_at = Instant::now();
@@ -131,8 +132,9 @@ fn fill(ctl: &Ctl, round: u32, least: u64, most: u64) -> u64 {
     trees
 }
 
-/// Rounds of fill, remove and purge. With `is_shared`, another file takes every free byte when the disk is half full, and stays
-/// until there is room again. Every second round kills the cluster before the removal, and at some moment after the purge.
+/// Rounds of fill, remove and purge. With `is_shared`, another file takes every free byte when the disk is
+/// half full, and stays until there is room again. Every second round kills the cluster before the removal,
+/// and at some moment after the purge.
 fn fill_and_purge(is_shared: bool) {
     let folder = scratch();
     tree(folder.path());
@@ -148,8 +150,8 @@ fn fill_and_purge(is_shared: bool) {
         Up::start(&data)
     };
     let ctl = |up: &Up| up.ctl().in_folder(folder.path());
-    // State, snapshots and three backups each take about the bytes of a tree. One copy of the trees is less than the 72 MiB that a store wants
-    // free, so the backups must make room, too.
+    // State, snapshots and three backups each take about the bytes of a tree. One copy of the trees is less
+    // than the 72 MiB that a store wants free, so the backups must make room, too.
     let most = if is_shared { room / 2 / (4 * FILES * FILE_BYTES as u64) } else { u64::MAX };
     let mut fitted = Vec::new();
     let mut random = ChaCha8Rng::seed_from_u64(seed());

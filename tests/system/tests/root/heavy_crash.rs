@@ -1,8 +1,8 @@
-//! SIGKILL of everything, or a power cut, after a load so heavy that the log was purged: the cluster starts again, and everything
-//! acknowledged is there.
+//! SIGKILL of everything, or a power cut, after a load so heavy that the log was purged: the cluster starts
+//! again, and everything acknowledged is there.
 //!
-//! A short run belongs to every test run, on a small disk: logs are short there. `EGGS_TEST_ROUNDS=30` is the long one, for a
-//! release build.
+//! A short run belongs to every test run, on a small disk: logs are short there. `EGGS_TEST_ROUNDS=30` is the
+//! long one, for a release build.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
@@ -26,7 +26,8 @@ const FILES_PER_BATCH: u64 = 256;
 const WRITERS: u64 = 4;
 /// With so many files each, directories are on many shards …
 const SPREAD: u64 = 8 * FILES_PER_BATCH;
-/// … and with so many, each writer fills one: snapshots of few shards become large, and logs may be long beside them.
+/// … and with so many, each writer fills one: snapshots of few shards become large, and logs may be long
+/// beside them.
 const TOGETHER: u64 = 1 << 40;
 /// A cluster is filled in this many rounds; then there is a new one.
 const ROUNDS_PER_CLUSTER: u32 = 3;
@@ -88,7 +89,8 @@ fn one_replica_loses_nothing_in_a_power_cut() {
     rounds(&[], "one replica without power", SPREAD, End::PowerCut);
 }
 
-/// Short blocks go through the page cache, and long ones past it. The metadata stays, so nothing else syncs their file system.
+/// Short blocks go through the page cache, and long ones past it. The metadata stays, so nothing else syncs
+/// their file system.
 #[test]
 fn blocks_of_every_length_outlive_a_power_cut() {
     const SIZES: [usize; 4] = [12_345, 300_000, 3 << 20, (9 << 20) + 1];
@@ -293,7 +295,8 @@ async fn look(client: &Client, written: &Written) {
     }
 }
 
-/// Waits until the oldest files of a shard's log went, `purges` times. Answers the bytes of the longest log until then.
+/// Waits until the oldest files of a shard's log went, `purges` times. Answers the bytes of the longest log
+/// until then.
 fn wait_for_purges(data: &Path, purges: usize, given_up: impl Fn() -> bool) -> u64 {
     let deadline = Instant::now() + LOAD_MAX;
     let mut oldest = 1;

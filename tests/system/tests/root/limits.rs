@@ -1,7 +1,7 @@
 //! Memory under load is bounded: more comes than slow disks take, and what does not fit is told to come back.
 //!
-//! Slow is a file system that stands still most of the time ([`SlowDisk`]): the page cache does not help there, what a
-//! block service has taken in it has in its own memory.
+//! Slow is a file system that stands still most of the time ([`SlowDisk`]): the page cache does not help
+//! there, what a block service has taken in it has in its own memory.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -45,10 +45,12 @@ const HOST_BYTES_MAX: u64 = {
     (connections + writes + reads + batches + received + rest) / 4 * 5
 };
 
-/// A writer fills one span of 64 MiB while it sends two others, because the cluster has two block services (ADR 0087). Each span has
-/// 32 MiB of parity. The rest is for the requests in flight, and for the code of a development build, which has 60 MiB.
+/// A writer fills one span of 64 MiB while it sends two others, because the cluster has two block services
+/// (ADR 0087). Each span has 32 MiB of parity. The rest is for the requests in flight, and for the code of a
+/// development build, which has 60 MiB.
 const WRITER_BYTES_MAX: u64 = (3 * (64 + 32) + 64 + 64) * MIB;
-/// A reader's buffers as `docs/internals/memory.md` states them, plus the program and the allocator's overhead.
+/// A reader's buffers as `docs/internals/memory.md` states them, plus the program and the allocator's
+/// overhead.
 const READER_BYTES_MAX: u64 = {
     // A reader that keeps waiting widens its read-ahead to 24 MiB for each block service (ADR 0087).
     let read_ahead = HOSTS.len() as u64 * 24 * MIB;

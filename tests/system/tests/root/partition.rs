@@ -153,8 +153,8 @@ fn goes_on(load: &Load, fault: Fault) {
     std::thread::sleep(LASTS.saturating_sub(begun.elapsed()));
 }
 
-/// Leaders go round: each host gives some of the shards it leads to the next. No host ends up with more than its
-/// share, so nothing is moved back.
+/// Leaders go round: each host gives some of the shards it leads to the next. No host ends up with more than
+/// its share, so nothing is moved back.
 fn transfer(hosts: &Hosts, offset: usize) {
     hosts.on_client(|| {
         let ctl = hosts.ctl();

@@ -1,4 +1,5 @@
-//! Commands as the first process of a pid namespace, where the ids of their parent and their process group are 0.
+//! Commands as the first process of a pid namespace, where the ids of their parent and their process group
+//! are 0.
 
 use std::process::Command;
 

@@ -1,4 +1,5 @@
-//! Servers hold a quota against writers that do not know of each other, and take back nothing that a mount has confirmed.
+//! Servers hold a quota against writers that do not know of each other, and take back nothing that a mount
+//! has confirmed.
 
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write as _};

@@ -1,5 +1,5 @@
-//! One life for what is set on a directory (SE-1, SE-2): every kind of setting meets everything that moves, replaces or removes directories,
-//! and a restore from a backup.
+//! One life for what is set on a directory (SE-1, SE-2): every kind of setting meets everything that moves,
+//! replaces or removes directories, and a restore from a backup.
 
 use std::fs;
 use std::io::{ErrorKind, Write};
@@ -403,7 +403,8 @@ fn take_holds(top: &Path) {
     }
 }
 
-/// A mount takes a file for open if the kernel needs more than two seconds to report its close. Only that refusal is tried again.
+/// A mount takes a file for open if the kernel needs more than two seconds to report its close. Only that
+/// refusal is tried again.
 fn rename_after_close(from: &Path, to: &Path) {
     until("the close is reported", TOO_LONG, || {
         let began = Instant::now();
@@ -416,7 +417,8 @@ fn rename_after_close(from: &Path, to: &Path) {
     });
 }
 
-/// After `EXDEV`, mv(1) copies a tree and removes it. So a mount says that only of a tree without settings, and moves the others itself.
+/// After `EXDEV`, mv(1) copies a tree and removes it. So a mount says that only of a tree without settings,
+/// and moves the others itself.
 fn assert_mounts_drop_no_setting(cluster: &Cluster, folder: &Path) {
     cluster.admin.ok("mkdir -p /plain/d /limited/d /keyed /area/keyed /blocked /area/full/d");
     succeed(&cluster.writer, "key put /keyed/k 17");

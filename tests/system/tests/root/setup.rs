@@ -1,4 +1,5 @@
-//! `host init|join|replace` and `disk add|replace`, on machines that are namespaces with the programs and nothing else of EggsFS.
+//! `host init|join|replace` and `disk add|replace`, on machines that are namespaces with the programs and
+//! nothing else of EggsFS.
 
 mod home;
 mod manual;
@@ -8,7 +9,8 @@ use std::process::Command;
 use eggs_tests::{Outcome, Process, TOO_LONG, binary, checkout, run, scratch, until};
 
 const DISKS: &str = "--disk /srv/0 /srv/1 /srv/2:FLASH";
-/// Runs in new namespaces. Its arguments: the machine's folder, the programs, the stand-in for systemctl, and the host name.
+/// Runs in new namespaces. Its arguments: the machine's folder, the programs, the stand-in for systemctl, and
+/// the host name.
 const BOOT: &str = r#"set -e
 mkdir -p "$0"/etc "$0"/work "$0"/lib "$0"/srv && chmod 755 "$0"/*
 mount -t overlay -o "lowerdir=/etc,upperdir=$0/etc,workdir=$0/work" etc /etc

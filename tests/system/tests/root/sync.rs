@@ -166,7 +166,8 @@ fn disks_without_owners_and_permissions_take_a_copy() {
     ctl.ok("mkdir /d");
     ctl.run_with(["put", "-", "/d/f"], b"contents").ok();
     ctl.ok("chmod 640 /d/f");
-    // The first one ignores owners and permissions, and the second one refuses them. That one stores no given times either.
+    // The first one ignores owners and permissions, and the second one refuses them. That one stores no given
+    // times either.
     let disks =
         [("ntfs", "mkntfs -FQq", "ntfs-3g", ""), ("fat", "mkfs.vfat", "fusefat -o rw+", "--checksum")];
     for (name, format, mount, compare) in disks {

@@ -1,4 +1,5 @@
-//! How the settings and directories that releases have stored behave today. The quick tests check that those clusters open whole.
+//! How the settings and directories that releases have stored behave today. The quick tests check that those
+//! clusters open whole.
 
 mod since_0_3_0;
 mod since_0_5_0;

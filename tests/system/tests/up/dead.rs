@@ -368,7 +368,8 @@ fn what_is_purged_is_gone_and_nothing_else() {
         assert_eq!((&report["files"], &report["directories"]), (&3.into(), &2.into()), "{report}");
         ctl.refused("undelete /p/a", &["nothing of that name"]);
         assert!(client.stat_inode(large).await.unwrap_err().is_not_found());
-        // The past of the directory is not whole any more, so it is not listed as if these names had never been.
+        // The past of the directory is not whole any more, so it is not listed as if these names had never
+        // been.
         let listing = client.list("/p", ListOptions { at: old, ..ListOptions::default() }).await.unwrap();
         let refused = listing.all().await.unwrap_err().to_string();
         assert!(refused.contains("is not kept any more"), "{refused}");

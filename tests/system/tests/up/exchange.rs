@@ -28,8 +28,8 @@ async fn listed(client: &Client, directory: &str, at: Time) -> Vec<(String, Inod
     entries.iter().map(|entry| (format!("{directory}/{}", entry.name_lossy()), entry.target)).collect()
 }
 
-/// At an instant both names are there and lead to the two inodes, the one to the one and the other to the other; and a
-/// listing says what a look at the name says.
+/// At an instant both names are there and lead to the two inodes, the one to the one and the other to the
+/// other; and a listing says what a look at the name says.
 async fn assert_both(client: &Client, inodes: &[(InodeId, InodeId)], at: Time) {
     let mut listing = listed(client, "/left", at).await;
     listing.extend(listed(client, "/right", at).await);
@@ -252,7 +252,8 @@ fn what_is_held_is_moved_wherever_it_is() {
         assert!(two.rename_to("here", &one, "file", Replace::File).await.unwrap().is_some());
         assert_eq!(read("/two/moved/file").await, "text");
 
-        // What a caller knows of the old name may be out of date. One shard has both directories, or the coordinator moves the file.
+        // What a caller knows of the old name may be out of date. One shard has both directories, or the
+        // coordinator moves the file.
         client.mkdir("/one", None).await.unwrap();
         client.mkdir("/one/inner", None).await.unwrap();
         let one = client.directory("/one").await.unwrap();

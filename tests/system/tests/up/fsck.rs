@@ -1,4 +1,5 @@
-//! fsck of a cluster in use: it finds each kind of damage and says what it is, and finds none where there is none.
+//! fsck of a cluster in use: it finds each kind of damage and says what it is, and finds none where there is
+//! none.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -205,8 +206,8 @@ fn a_busy_cluster_is_clean() {
     up.stop();
 }
 
-/// Whoever looks at one of two directories and then at its parent mostly finds them of different instants: at some looks
-/// every time, of so many.
+/// Whoever looks at one of two directories and then at its parent mostly finds them of different instants: at
+/// some looks every time, of so many.
 #[test]
 fn directories_that_are_exchanged_all_the_time_are_no_orphans() {
     const PAIRS: usize = 24;

@@ -1,4 +1,5 @@
-//! The janitor hands settings over for users: also for one that was killed, and never beyond the user's rights (SE-1, SE-2).
+//! The janitor hands settings over for users: also for one that was killed, and never beyond the user's
+//! rights (SE-1, SE-2).
 //!
 //! The table of all settings is in `tests/system`.
 
@@ -234,7 +235,8 @@ fn a_handover_gives_its_user_no_more_rights() {
     up.stop();
 }
 
-/// Runs `work` until it has waited `times` times, which is about once for each request, and drops it as a kill would. Returns whether it has ended.
+/// Runs `work` until it has waited `times` times, which is about once for each request, and drops it as a
+/// kill would. Returns whether it has ended.
 async fn stopped_after(mut times: usize, work: impl Future) -> bool {
     let mut work = Box::pin(work);
     std::future::poll_fn(|context| match work.as_mut().poll(context) {

@@ -1,7 +1,7 @@
 //! Every operation of a client succeeds in a directory that another client holds (HO-6).
 //!
-//! The rows are the operations of shards and of the coordinator. The caller has looked everything up before the
-//! hold begins, so the operation itself meets it.
+//! The rows are the operations of shards and of the coordinator. The caller has looked everything up before
+//! the hold begins, so the operation itself meets it.
 
 use std::time::{Duration, Instant};
 
@@ -134,7 +134,8 @@ async fn begun(client: &Client, path: &str) -> Result<FileWriter> {
     Ok(writer)
 }
 
-/// Makes `client` ask the coordinator for the next directory in this one. A directory that spreads is never held, so `other` unmarks it.
+/// Makes `client` ask the coordinator for the next directory in this one. A directory that spreads is never
+/// held, so `other` unmarks it.
 async fn believe_it_spreads(client: &Client, other: &Client, directory: &Directory) -> Result<()> {
     let mark = AttributeChanges { set_xattrs: vec![(SPREAD.into(), "1".into())], ..Default::default() };
     client.set_attributes_inode(directory.inode(), mark).await?;
@@ -200,7 +201,8 @@ async fn run(operation: &str, up: &Up, client: &Client, holder: &Client) -> Resu
             held.make("new").directory().await?;
             assert!(asked(up) > transactions || began.elapsed() > PLACING_FRESH, "the shard has made it");
         }
-        // The library first looks for the missing names, so that walk meets the hold, and the coordinator is not asked.
+        // The library first looks for the missing names, so that walk meets the hold, and the coordinator is
+        // not asked.
         "across MkdirPath" => _ = client.mkdir_all(format!("{path}/new/below")).await?,
         "across Rmdir" => _ = held.rmdir("foreign").await?,
         "across Move" => _ = far.rename_to("g", &held, "new", Replace::Refuse).await?,

@@ -1,5 +1,5 @@
-//! Each kind of queued change meets a newer one of another client after its lease. It undoes nothing (HO-8). If
-//! it fails, nothing after it is applied, and all contents can be undeleted (HO-7).
+//! Each kind of queued change meets a newer one of another client after its lease. It undoes nothing (HO-8).
+//! If it fails, nothing after it is applied, and all contents can be undeleted (HO-7).
 //!
 //! The holder has a runtime without threads, so it stands still while the other client works.
 

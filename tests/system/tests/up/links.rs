@@ -1,5 +1,5 @@
-//! Hard links without a mount: `ln`, copies that keep them, their past, and what is left when they are purged. Directories at the top are
-//! on different shards.
+//! Hard links without a mount: `ln`, copies that keep them, their past, and what is left when they are
+//! purged. Directories at the top are on different shards.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt as _, symlink};
@@ -220,7 +220,8 @@ fn copies_keep_hard_links() {
         assert_eq!(ctl.ok("stat --json /other/taken").json()["links"], 3);
     }
 
-    // Without the policy they are copied, and counted once, although a directory in the way takes a second pass.
+    // Without the policy they are copied, and counted once, although a directory in the way takes a second
+    // pass.
     ctl.ok("mkdir -p /plain/small");
     ctl.ok("policy set /plain share=off");
     ctl.run(["sync", "--delete", "tree", "eggs:/plain"]).code(0).says(&["not kept", "hard links of 8 files"]);

@@ -1,5 +1,6 @@
-//! A cluster that starts after a month without power (ADR 0085). A preloaded library gives its process another date, and another reply
-//! to the question whether the kernel's clock is synchronized. The machine's own clock is not touched.
+//! A cluster that starts after a month without power (ADR 0085). A preloaded library gives its process
+//! another date, and another reply to the question whether the kernel's clock is synchronized. The machine's
+//! own clock is not touched.
 
 use std::fs;
 use std::path::Path;

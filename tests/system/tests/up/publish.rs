@@ -1,4 +1,5 @@
-//! A finished tree takes the place of another at one instant, and nothing that was staged is lost when the command is repeated.
+//! A finished tree takes the place of another at one instant, and nothing that was staged is lost when the
+//! command is repeated.
 
 use eggs_client::{AttributeChanges, Client, ListOptions, PublishError, Replace};
 use eggs_proto::limits::LEVEL_NEEDS;
@@ -140,8 +141,8 @@ fn a_purge_of_the_staging_directory_spares_what_was_replaced_elsewhere() {
     up.stop();
 }
 
-/// A command that was killed right after the exchange has left the old tree where the next one is staged. Nothing tells one from the
-/// other, so neither is published or removed.
+/// A command that was killed right after the exchange has left the old tree where the next one is staged.
+/// Nothing tells one from the other, so neither is published or removed.
 #[test]
 fn what_was_exchanged_is_neither_exchanged_back_nor_removed() {
     let folder = scratch();

@@ -1,4 +1,5 @@
-//! A snapshot stays readable through its path, whatever happens to the names above it, and is read by its name.
+//! A snapshot stays readable through its path, whatever happens to the names above it, and is read by its
+//! name.
 
 use std::fs;
 use std::time::Duration;
@@ -10,7 +11,8 @@ use eggs_tests::{Ctl, Up, scratch, until};
 /// Of the collector, on a busy machine.
 const LIMIT: Duration = Duration::from_secs(90);
 
-/// What happens to `@/p/u` after its snapshot. `@` is a directory of the case's own, which also has `q`, `new` and `link`.
+/// What happens to `@/p/u` after its snapshot. `@` is a directory of the case's own, which also has `q`,
+/// `new` and `link`.
 const CASES: &[(&str, &[&str])] = &[
     ("renamed", &["mv @/p/u @/p/old"]),
     ("moved", &["mv @/p/u @/q/u", "mv @/p @/old"]),

@@ -156,7 +156,8 @@ fn the_cost_of_du_and_diff_does_not_grow_with_the_tree() {
         let root = InodeId::ROOT;
         assert_eq!(client.census().await.unwrap().usage(root).await.unwrap().bytes, 11_000);
         until_propagated(&client).await;
-        // Clocks may differ, so a census also reads the directories that have changed just before it, and names them as changed.
+        // Clocks may differ, so a census also reads the directories that have changed just before it, and
+        // names them as changed.
         let told = client.now();
         until("a tree that has rested", TOO_LONG, || {
             (client.now().since(told) > 2 * CLOCK_OFFSET_MAX).then_some(())
@@ -305,7 +306,8 @@ fn stored_totals_have_every_change_up_to_their_age() {
     up.stop();
 }
 
-/// Such a child is counted with no bytes until the janitor comes, and the census has not heard that it is awaited.
+/// Such a child is counted with no bytes until the janitor comes, and the census has not heard that it is
+/// awaited.
 #[test]
 fn what_comes_after_a_census_has_its_size_if_it_is_counted() {
     let folder = scratch();

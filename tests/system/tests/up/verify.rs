@@ -1,4 +1,5 @@
-//! What people ask about files: are they right, what are their sums, why was a read as it was, how are they stored.
+//! What people ask about files: are they right, what are their sums, why was a read as it was, how are they
+//! stored.
 
 use std::collections::BTreeSet;
 use std::fs;

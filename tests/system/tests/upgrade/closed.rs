@@ -10,7 +10,8 @@ const CLIENTS: usize = 4;
 /// A name that only these clients use, and nobody on the network reads.
 const NAME: &str = "unreadable";
 
-/// Clients that have logged in go on, and the others are refused. This thread and those of the runtime are where the clients are.
+/// Clients that have logged in go on, and the others are refused. This thread and those of the runtime are
+/// where the clients are.
 pub fn close_under_load(hosts: &Hosts, network: &Network, runtime: &Runtime) {
     let ctl = hosts.ctl();
     let stranger = Ctl::new(hosts.shuckles().join(","));

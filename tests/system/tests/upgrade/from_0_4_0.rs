@@ -1,4 +1,5 @@
-//! The upgrade from 0.4.0. All that it can do works while versions are mixed, and its clients work after the switch to level 5.
+//! The upgrade from 0.4.0. All that it can do works while versions are mixed, and its clients work after the
+//! switch to level 5.
 
 use eggs_daemon::VERSION;
 use eggs_proto::limits::LEVEL_NEEDS;

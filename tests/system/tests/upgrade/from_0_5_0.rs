@@ -1,4 +1,5 @@
-//! The upgrade from 0.5.0. A host can return to 0.5.0 until the last one is upgraded, and the cluster then switches to level 6.
+//! The upgrade from 0.5.0. A host can return to 0.5.0 until the last one is upgraded, and the cluster then
+//! switches to level 6.
 
 use eggs_daemon::VERSION;
 use eggs_proto::limits::LEVEL_DRIVES;
@@ -8,7 +9,8 @@ use eggs_tests::{
 
 use super::{Upgrade, an_earlier_version_is_refused, create_closed, formats, from_0_4_0, with_release};
 
-/// Fills a new directory with features that the load does not use. Since 0.5.0, a version stays at its key when its file is moved.
+/// Fills a new directory with features that the load does not use. Since 0.5.0, a version stays at its key
+/// when its file is moved.
 fn fill(ctl: &Ctl, directory: &str) {
     from_0_4_0::fill(ctl, directory);
     ctl.run_with(["put", "-", &format!("{directory}/versions/from")], b"moved").ok();

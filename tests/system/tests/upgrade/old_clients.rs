@@ -1,7 +1,7 @@
 //! Clients of an earlier version: its `eggsctl`, a process for each thing they do.
 //!
-//! Each client has paths of its own and does one thing at a time. So what was acknowledged last of a path is what must be there, however
-//! much later it is looked at.
+//! Each client has paths of its own and does one thing at a time. So what was acknowledged last of a path is
+//! what must be there, however much later it is looked at.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -1,25 +1,25 @@
-//! The numbered files of a log in memory. Writes go to the newest file, and the oldest ones are purged: what is
-//! still needed of them is moved elsewhere first.
+//! Simulates the numbered files of a log in memory. Writes go to the newest file. The oldest files are
+//! purged, after the data that is still needed from them has been moved elsewhere.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::log_loss::End;
 use crate::storage::GroupId;
 
-/// Few, so that files are purged in short runs too.
+/// Number of writes per file. Kept small, so that files are purged even in short runs.
 const WRITES_PER_FILE: u64 = 8;
-/// When there are this many files that were not purged …
+/// Number of unpurged files that triggers a purge.
 const FILES_MAX: u64 = 8;
-/// … all are purged but this many.
+/// Number of files that a purge keeps.
 const FILES_LEFT: u64 = 2;
-/// Purged files that earlier versions keep for reuse.
+/// Number of purged files that earlier versions keep for reuse.
 const REUSED: u64 = 4;
 
 #[derive(Debug, Clone, Default)]
 pub struct MemoryLogFiles {
-    /// The groups that each file names.
+    /// The groups that each file mentions, by file number.
     files: BTreeMap<u64, BTreeSet<GroupId>>,
-    /// Files with lower numbers were purged.
+    /// The number of the first unpurged file. Files with lower numbers were purged.
     first: u64,
     last_write: u64,
     /// Whether purged files are kept for reuse, as raft-engine does by default and earlier versions did.
@@ -27,13 +27,13 @@ pub struct MemoryLogFiles {
 }
 
 impl MemoryLogFiles {
-    /// Adds a write that names these groups. Returns the number of its file.
+    /// Records a write that mentions these groups. Returns the number of its file.
     pub(super) fn add(&mut self, groups: impl Iterator<Item = GroupId>) -> u64 {
         self.last_write += 1;
         let number = 1 + self.last_write / WRITES_PER_FILE;
         if !self.files.contains_key(&number) {
             if self.files.keys().next().is_some_and(|oldest| *oldest < self.first) {
-                // The oldest purged file gets the new number.
+                // Recycle the oldest purged file under the new number.
                 self.files.pop_first();
             }
             self.purge(number);
@@ -52,7 +52,8 @@ impl MemoryLogFiles {
         self.first = first;
     }
 
-    /// Whether what was written to this file is there: in the file, or where it was moved.
+    /// Returns whether the data written to file `number` still exists, either in that file or where a purge
+    /// moved it.
     pub(super) fn has(&self, number: u64) -> bool {
         number < self.first || self.files.contains_key(&number)
     }
@@ -61,27 +62,27 @@ impl MemoryLogFiles {
         self.files.keys().copied().collect()
     }
 
-    /// How far the files go.
+    /// Returns the end of the log according to the files that exist.
     pub fn end(&self) -> End {
         let newest = self.files.keys().next_back().copied().unwrap_or(0);
         let sequence = self.last_write.min((newest * WRITES_PER_FILE).saturating_sub(1));
         End { sequence, ..End::default() }
     }
 
-    /// How far they were written.
+    /// Returns the end of the log as it was actually written.
     pub fn written(&self) -> End {
         End { sequence: self.last_write, ..End::default() }
     }
 
-    /// Removes the oldest files, `count` of them. Returns the groups that they name.
+    /// Removes the `count` oldest files. Returns the groups that they mention.
     pub fn leave_out(&mut self, count: usize) -> BTreeSet<GroupId> {
         (0..count).filter_map(|_| self.files.pop_first()).flat_map(|(_, groups)| groups).collect()
     }
 
-    /// Loses the file that is `from_end` places before the newest. Returns false if no file is before it: its
-    /// loss would look like a purge.
+    /// Simulates the loss of the file that is `from_end` places before the newest. Returns false if no file
+    /// precedes it, because its loss would look like a purge.
     pub fn lose(&mut self, from_end: usize) -> bool {
-        // If the log may have gaps, only the loss of the newest file is noticed for certain.
+        // If the log may have gaps, only the loss of the newest file is certain to be detected.
         let from_end = if self.recycles { 0 } else { from_end };
         let number = self.files.keys().skip(1).rev().nth(from_end).copied();
         number.is_some_and(|number| self.files.remove(&number).is_some())

@@ -1,4 +1,4 @@
-//! The host over stores in memory: proposals, crashes, rebuilding, snapshots.
+//! Tests of a single host on in-memory stores: proposals, crashes, rebuilding and snapshots.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -18,7 +18,7 @@ use rand_chacha::ChaCha8Rng;
 
 const GROUPS: u16 = 5;
 
-/// `key=value` stores a row and replies with the old value.
+/// A test state machine. The command `key=value` stores a row and replies with the old value.
 struct KeyValue;
 
 impl Machine for KeyValue {
@@ -143,7 +143,7 @@ fn an_entry_that_cannot_be_read_is_why_the_host_stops() {
     assert!(error.contains("is not what was written"), "{error}");
 }
 
-/// None of the logs is worth a snapshot by itself, but all of them together are too long.
+/// No single log is long enough to justify a snapshot, but the logs together are too long.
 #[test]
 fn logs_are_shortened_that_are_large_beside_their_snapshot() {
     let mut host = new();
@@ -189,7 +189,7 @@ fn the_state_of_a_replica_that_was_here_before_is_not_used_and_no_damage() {
         let floor = if removed { (applied.term, applied.index) } else { (applied.term, applied.index - 1) };
         let mut hard = log.load(GroupId(0)).unwrap().unwrap().hard;
         hard.commit = 0;
-        // The new log has come as far as the first entry again.
+        // The new log has already received its first entry again.
         let mut entries = log.entries(GroupId(0), applied.index, applied.index + 1, u64::MAX).unwrap();
         entries[0].index = 1;
         let change = Some(LogChange::Restart { floor });
@@ -244,7 +244,7 @@ fn a_snapshot_that_cannot_be_written_is_tried_again_later() {
     assert_eq!(host.status(GroupId(0)).unwrap().snapshot_index, 3);
 }
 
-/// No further write is needed for that.
+/// The retry happens without any further write to the group.
 #[test]
 fn snapshots_that_found_no_room_are_taken_when_there_is_some() {
     let mut snapshots = MemorySnapshots::default();
@@ -266,7 +266,7 @@ fn snapshots_that_found_no_room_are_taken_when_there_is_some() {
     assert_eq!(finish(&mut host), 3);
 }
 
-/// Removals write far less log than what they remove had written.
+/// Removing rows produces far less log than writing those rows did.
 #[test]
 fn a_snapshot_that_found_no_room_is_tried_again_when_rows_may_have_been_removed() {
     let mut snapshots = MemorySnapshots::default();
@@ -286,7 +286,7 @@ fn a_snapshot_that_found_no_room_is_tried_again_when_rows_may_have_been_removed(
     assert_eq!(renewed(format!("a={}", "x".repeat(5000)), 3), (1, 5));
 }
 
-/// A start only samples the log, so it may miss the one entry that removed everything.
+/// At startup the log is only sampled, so the host may miss the one entry that removed all rows.
 #[test]
 fn after_a_start_every_log_may_have_removed_rows() {
     let mut host = new();
@@ -316,7 +316,8 @@ fn a_busy_group_is_snapshotted_once_per_growth() {
     assert_eq!(host.truncations(), 1);
 }
 
-/// Random proposals, snapshots and crashes, compared with a map: what was answered is there, in order.
+/// Runs random proposals, snapshots and crashes, and checks against a map that every acknowledged write was
+/// applied, in order.
 fn random_run(seed: u64) {
     let mut random = ChaCha8Rng::seed_from_u64(seed);
     let mut host = new();
@@ -344,7 +345,7 @@ fn random_run(seed: u64) {
                 for group in 0..GROUPS {
                     let status = host.status(GroupId(group)).unwrap();
                     assert_eq!(status.state_hash, hash_of(&host, group), "seed {seed}");
-                    // An old copy of the state must not be trusted as if it had been closed in order.
+                    // An old copy of the state must not be trusted as if it had been closed cleanly.
                     assert!(status.applied_index >= status.snapshot_index, "seed {seed}");
                 }
             }
@@ -410,7 +411,7 @@ fn a_snapshot_is_of_one_instant_while_the_group_goes_on() {
     assert!(host.rebuilt().contains(&GroupId(0)));
 }
 
-/// Runs turns, and the jobs that they make, until nothing is left. Returns the replies.
+/// Runs turns, and the jobs that they create, until no work is left. Returns the replies.
 fn settle_with_jobs(host: &mut TestReplicas) -> Vec<Bytes> {
     let mut replies = Vec::new();
     while host.has_work() {
@@ -494,7 +495,7 @@ fn a_log_that_is_mostly_unapplied_causes_no_snapshot() {
 #[test]
 fn wanted_groups_start_first_and_none_serves_before_it_is_checked() {
     let mut host = new();
-    // Each is too large to start beside another.
+    // Make each group too large to be started concurrently with another.
     for group in 0..GROUPS {
         propose(&mut host, group, format!("a={}", "x".repeat(17 << 20)), 1);
         host.request_snapshot(GroupId(group));
@@ -524,7 +525,7 @@ fn wanted_groups_start_first_and_none_serves_before_it_is_checked() {
     assert_eq!(host.rebuilt(), [GroupId(3)]);
 }
 
-/// A state store that refuses commits of many rows.
+/// A state store that panics if one commit contains many rows.
 #[derive(Default)]
 struct SmallSteps(MemoryState);
 

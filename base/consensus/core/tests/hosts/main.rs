@@ -1,4 +1,5 @@
-//! The core over stores in memory: one host, and several with a network between them.
+//! Tests of the consensus core on in-memory stores, with a single host and with several hosts on a simulated
+//! network.
 
 mod host;
 mod replicas;

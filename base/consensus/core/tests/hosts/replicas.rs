@@ -1,4 +1,4 @@
-//! Several hosts and a network between them. The files beside this one have the tests.
+//! A test harness with several hosts on a simulated network. The tests are in the submodules.
 
 mod behind;
 mod elections;
@@ -19,7 +19,7 @@ use eggs_machine::group::Applied;
 use eggs_machine::{Machine, Outcome, Table, TableError, Tx};
 use eggs_proto::{SessionId, StoreId, Time, pb};
 
-/// `key=value` stores a row and replies with the old value.
+/// A test state machine. The command `key=value` stores a row and replies with the old value.
 struct KeyValue;
 
 impl Machine for KeyValue {
@@ -48,7 +48,7 @@ type TestReplicas = Replicas<KeyValue, MemoryLog, MemoryState, MemorySnapshots>;
 
 const GROUP: GroupId = GroupId(3);
 
-/// Hosts by store, and the messages on their way between them.
+/// A simulated network: the hosts, keyed by store id, and the messages in flight between them.
 struct Net {
     hosts: BTreeMap<u64, TestReplicas>,
     stores: BTreeMap<u64, (MemoryLog, MemoryState, MemorySnapshots)>,
@@ -65,9 +65,10 @@ struct Net {
     lost: BTreeSet<(u64, ReadTicket)>,
     log_replies: BTreeMap<(u64, ReadTicket), Option<pb::ReadLogReply>>,
     sent: u64,
-    /// Turns that deleted or stored rows of a state that is removed or replaced.
+    /// Number of turns that deleted or stored rows while a group's state was being removed or replaced.
     steps: u64,
-    /// The host that makes this step is killed after it. It starts again, and trusts its rows.
+    /// When `steps` reaches this value, the host that ran the turn is killed. It then restarts and trusts its
+    /// stored rows.
     kill_at: Option<u64>,
 }
 
@@ -252,7 +253,7 @@ impl Net {
     }
 }
 
-/// An idle group with its leader and one of its followers.
+/// Returns a network with one idle group, the id of its leader, and the id of one of its followers.
 fn led() -> (Net, u64, u64) {
     let mut net = Net::new(&[1, 2, 3], &[GROUP], false);
     let leader = net.elect();

@@ -1,4 +1,4 @@
-//! Three stores and another program on one disk, as numbers (CO-13).
+//! A numerical model of the space used by three stores and an unrelated program that share one disk (CO-13).
 
 use eggs_consensus_core::space::{Disk, Freeing, Needs, Remedy};
 use rand::{Rng, SeedableRng};
@@ -6,7 +6,7 @@ use rand_chacha::ChaCha8Rng;
 
 const MIB: u64 = 1 << 20;
 const GROUPS: usize = 32;
-/// Steps after which a store with nothing to write must have come to rest.
+/// Maximum number of steps before a store with nothing to write must be idle.
 const STEPS_MAX: usize = 30;
 
 #[derive(Default, Clone, Copy)]
@@ -14,7 +14,7 @@ struct Group {
     rows: u64,
     snapshot: u64,
     log: u64,
-    /// The bytes of the log when a snapshot found no room.
+    /// Size of the log in bytes at the time when a snapshot failed for lack of free space.
     failed_at: Option<u64>,
 }
 
@@ -50,11 +50,11 @@ struct Model {
     seed: u64,
     capacity: u64,
     other: u64,
-    /// The state's file is this many times as long as the most rows it had.
+    /// Ratio of the state file's size to the peak size of its rows.
     factor: u64,
     stores: [Store; 3],
     taken: Vec<Remedy>,
-    /// Whether a log has found no room.
+    /// Whether a log write has ever run out of free space.
     ran_out: bool,
 }
 
@@ -73,11 +73,12 @@ impl Model {
         disk
     }
 
-    /// Logs a command that leaves a group with `rows`, and writes the state if there is room.
+    /// Logs a command that leaves a group with `rows` bytes of rows, and writes the state if there is enough
+    /// free space.
     fn write(&mut self, at: usize, group: usize, bytes: u64, rows: u64) {
         self.look(at);
         if self.free() < bytes {
-            // The store opens again and rebuilds its state, as far as there is room (CS-8).
+            // The store reopens and rebuilds its state, as far as free space allows (CS-8).
             (self.stores[at].state, self.ran_out) = (0, true);
         }
         let store = &mut self.stores[at];
@@ -121,7 +122,7 @@ impl Model {
         }
     }
 
-    /// Returns whether there was one.
+    /// Runs the next space-freeing step of store `at`. Returns whether there was a step to run.
     fn step(&mut self, at: usize) -> bool {
         let disk = self.look(at);
         let store = &mut self.stores[at];
@@ -162,7 +163,7 @@ impl Model {
         let at_rest = (0..STEPS_MAX).any(|_| [0, 1, 2].map(|at| self.step(at)) == [false; 3]);
         assert!(at_rest, "seed {}: steps without end, last {:?}", self.seed, self.taken.last());
         for at in 0..3 {
-            // A long file is copied on any disk.
+            // An oversized state file is copied even if the disk is not short of space.
             let disk = self.look(at);
             let store = &mut self.stores[at];
             let rows = store.sum(|group| group.rows);
@@ -180,7 +181,8 @@ fn run(seed: u64) -> Model {
     let mut model = Model { seed, capacity, factor, ..Model::default() };
     for round in 0..3 {
         model.other = 0;
-        // Mostly the first store grows, as that of the shards does. It ends when any of them refuses.
+        // Most writes go to the first store, which stands for the shard store. The loop ends when any store
+        // keeps rejecting writes.
         let mut refusals = 0;
         let mut added = 0;
         let other_comes_at = if random.random() { random.random_range(100..200) } else { u64::MAX };
@@ -209,7 +211,7 @@ fn run(seed: u64) -> Model {
                 model.rest();
             }
             if random.random_ratio(1, 20) {
-                // A start forgets what was tried.
+                // Simulate a restart, which forgets the remedies that were already tried.
                 model.stores[0].freeing = Freeing::default();
             }
         }

@@ -1,4 +1,4 @@
-//! Stores that replicate a few groups, each behind a port of its own on loopback.
+//! A test cluster of stores that replicate a few groups. Each store listens on its own loopback port.
 
 #![allow(dead_code, reason = "not every test uses all of it")]
 
@@ -22,11 +22,11 @@ pub const GROUP: GroupId = GroupId(3);
 pub const OTHER: GroupId = GroupId(4);
 pub const CLUSTER: ClusterId = ClusterId([7; 16]);
 pub const SECRET: [u8; 32] = [9; 32];
-/// Nothing answers there, because the port is reserved.
+/// An address at which nothing listens, because the port is reserved.
 const NOWHERE: &str = "127.0.0.1:1";
 pub const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Appends the command to its only row and replies with the whole row.
+/// A state machine that appends each command to its only row, and replies with the whole row.
 pub struct Append;
 
 impl Machine for Append {
@@ -53,7 +53,7 @@ pub fn row(table: Option<&dyn Table>) -> Bytes {
     table.and_then(|table| table.get(b"row").unwrap()).unwrap_or_default()
 }
 
-/// Checks again and again until the condition holds.
+/// Polls until the condition holds, and panics on timeout.
 pub async fn eventually(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
     let deadline = Instant::now() + PATIENCE;
     while !is_so().await {
@@ -127,7 +127,8 @@ impl Store {
     }
 }
 
-/// Includes the registry's group, whose replicas believe the addresses in greetings.
+/// Creates the test state machines. Includes the registry's group, because only its replicas use the
+/// addresses in greetings.
 fn machine_of(group: GroupId) -> Option<Append> {
     (group.0 < 256 || group == GroupId::SHUCKLE).then_some(Append)
 }
@@ -218,7 +219,7 @@ impl Cluster {
         }
     }
 
-    /// Passes on a map, as the registry would.
+    /// Delivers a cluster map to all running stores, as the registry would.
     pub fn follow(&self, groups: Vec<pb::GroupPlace>) {
         let stores = self.stores.iter().map(|store| pb::StoreInfo {
             id: store.id.0,
@@ -250,7 +251,7 @@ impl Cluster {
         self.tell_addresses();
     }
 
-    /// Copies the directory of a store that does not run, for [`Cluster::start_copy`].
+    /// Copies the directory of a stopped store, for [`Cluster::start_copy`].
     pub fn copy(&self, position: usize) -> TempDir {
         assert!(self.stores[position].running.is_none(), "it would be torn");
         let copy = tempfile::tempdir().unwrap();
@@ -258,8 +259,8 @@ impl Cluster {
         copy
     }
 
-    /// Starts another store with the id of one here, at an address of its own. Only the new one learns where
-    /// the others are.
+    /// Starts a second store with the id of the store at `position`, on a different address. The copy is
+    /// given the other stores' addresses, but they are not given its address.
     pub async fn start_copy(&self, position: usize, directory: TempDir) -> Store {
         let id = self.stores[position].id;
         let mut copy = Store {
@@ -293,7 +294,8 @@ impl Cluster {
         }
     }
 
-    /// The position of the group's leader, as reported by the stores that can lead it.
+    /// Returns the position of the running, non-isolated store that reports itself as the group's leader, if
+    /// any.
     pub async fn try_leader(&self, group: GroupId) -> Option<usize> {
         for (position, store) in self.stores.iter().enumerate() {
             if store.running.is_none() || store.isolated {
@@ -320,7 +322,7 @@ impl Cluster {
         self.stores[self.leader_position(group).await].id
     }
 
-    /// Has the store at this position lead a group, as the registry would.
+    /// Makes the store at `position` the group's leader by marking it as preferred, as the registry would.
     pub async fn lead_from(&self, group: GroupId, position: usize) {
         let wanted: Vec<u64> = self.stores().map(|store| store.id.0).collect();
         let preferred = self.stores[position].id.0;
@@ -338,7 +340,7 @@ impl Cluster {
         self.write_bytes(group, sequence, Bytes::from_static(command)).await
     }
 
-    /// Writes to whichever store leads, until there is an answer.
+    /// Sends a write to the current leader, and retries until it gets a reply.
     pub async fn write_bytes(&self, group: GroupId, sequence: u64, command: Bytes) -> Applied {
         let deadline = Instant::now() + PATIENCE;
         loop {

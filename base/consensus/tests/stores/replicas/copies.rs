@@ -1,5 +1,5 @@
-//! Two processes with the id of one store. The copy of a directory has old votes and an old log, and must not
-//! answer for the store.
+//! Tests two processes that have the same store id. A copy of a data directory has outdated votes and an
+//! outdated log, and must not act as the store.
 
 use std::time::{Duration, Instant};
 
@@ -20,7 +20,7 @@ async fn a_copy_of_a_store_that_runs_takes_part_in_nothing_and_a_store_that_move
     cluster.stop_one(2).await;
     let directory = cluster.copy(2);
     cluster.start_one(2).await;
-    // The original follows the others and acknowledges their writes.
+    // Make the original store a follower, so that it acknowledges the leader's writes.
     for group in [GROUP, OTHER] {
         cluster.lead_from(group, 0).await;
     }
@@ -43,7 +43,7 @@ async fn a_copy_of_a_store_that_runs_takes_part_in_nothing_and_a_store_that_move
 
     copy.stop().await;
 
-    // The current directory at another address is a store that has moved.
+    // An up-to-date directory at a new address counts as a store that has moved.
     cluster.stop_one(2).await;
     let mut moved = cluster.start_copy(2, cluster.copy(2)).await;
     cluster.write(GROUP, written.len() as u64 + 1, b"d").await;

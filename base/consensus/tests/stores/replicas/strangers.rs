@@ -1,4 +1,5 @@
-//! Peers that do not belong to the cluster, or send nonsense, are refused in one line and do no harm.
+//! Tests that peers that do not belong to the cluster, or that send invalid data, are rejected with a
+//! one-line reason and do no harm.
 
 use std::time::Duration;
 
@@ -32,7 +33,8 @@ fn frame(message: &impl Message) -> Vec<u8> {
     [&length.to_le_bytes()[..], &crc32fast::hash(&bytes).to_le_bytes(), &bytes].concat()
 }
 
-/// Sends these bytes after the magic of a stream. Returns what the other side says before it ends the stream.
+/// Opens a stream and sends `bytes` after the magic. Returns the reason that the other side gives for ending
+/// the stream, if any.
 async fn say(address: &str, bytes: &[Vec<u8>]) -> Option<String> {
     let mut stream = TcpStream::connect(address).await.unwrap();
     stream.write_all(b"eggspeer").await.unwrap();
@@ -59,7 +61,7 @@ async fn strangers_are_refused_and_harm_nothing() {
     let to = cluster.store(0);
     let address = cluster.address(to.id());
     let id = to.id();
-    // No other store has this id, so it ends no stream of the cluster.
+    // No other store has this id, so these streams do not replace any of the cluster's streams.
     let from = StoreId(5);
     let good = greeting(from, id);
     let garbage = pb::PeerMessage {
@@ -83,7 +85,7 @@ async fn strangers_are_refused_and_harm_nothing() {
     }
     refused(&address, std::slice::from_ref(&garbage), "not on this host").await;
     refused(&address, &[frame(&good), garbage], "raft message").await;
-    // Invalid frames: too long for a greeting, damaged, not a message, cut off.
+    // Invalid frames: too long for a greeting, corrupt, not a valid message, and truncated.
     refused(&address, &[vec![0xff; 5000]], "too long").await;
     let mut damaged = frame(&good);
     *damaged.last_mut().unwrap() ^= 1;
@@ -94,7 +96,7 @@ async fn strangers_are_refused_and_harm_nothing() {
     refused(&address, &[frame(&good)[..20].to_vec()], "bytes remaining").await;
     refused(&address, &[frame(&good), vec![0xff; 8]], "too long").await;
     assert_eq!(say(&address, &[]).await, None);
-    // A good stream without messages does no harm either.
+    // A valid stream without messages does no harm either.
     assert_eq!(say(&address, &[frame(&good), frame(&batch(vec![]))]).await, None);
 
     for bytes in [

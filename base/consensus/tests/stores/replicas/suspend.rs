@@ -11,7 +11,7 @@ const RTLD_NEXT: *mut c_void = std::ptr::without_provenance_mut(usize::MAX);
 
 static SUSPENDED_SECONDS: AtomicI64 = AtomicI64::new(0);
 
-/// Seconds and nanoseconds, as on all 64-bit Linux systems.
+/// The C `timespec`: seconds and nanoseconds, as on all 64-bit Linux systems.
 type Timespec = [i64; 2];
 type ClockGettime = unsafe extern "C" fn(c_int, *mut Timespec) -> c_int;
 
@@ -28,7 +28,7 @@ unsafe extern "C" fn clock_gettime(clock: c_int, time: *mut Timespec) -> c_int {
     // SAFETY: the caller passes a valid pointer.
     let result = unsafe { REAL(clock, time) };
     if result == 0 && clock == CLOCK_BOOTTIME {
-        // SAFETY: the call has just written there.
+        // SAFETY: the successful call above has just written to `time`, so the pointer is valid.
         unsafe { (*time)[0] += SUSPENDED_SECONDS.load(Relaxed) };
     }
     result
@@ -42,7 +42,7 @@ async fn a_read_lease_expires_during_a_suspend() {
     let handle = cluster.store(leader).handle().clone();
     let read = || handle.read(vec![GROUP], |views, _| row(views.get(GROUP)));
     assert_eq!(read().await.unwrap(), "a");
-    // Only the lease could confirm another read now.
+    // Once the leader is isolated, only its lease could confirm another read.
     cluster.isolate(leader).await;
     SUSPENDED_SECONDS.fetch_add(1, Relaxed);
     assert!(read().await.is_err());

@@ -1,4 +1,4 @@
-//! Long commands and long reads hold up nothing but what must follow them.
+//! Tests that long commands and long reads delay only the requests that must be ordered after them.
 
 use std::sync::{Arc, Barrier};
 
@@ -13,7 +13,7 @@ use super::{Append, STORE, options, reply, row, row_briefly, row_of, write};
 
 const LONG: &[u8] = &[b'x'; 20_000];
 
-/// As [`Append`], but a long command waits until the gate can be read.
+/// Like [`Append`], but a long command blocks until it can take a read lock on the gate.
 struct Gated(Arc<RwLock<()>>);
 
 impl Machine for Gated {

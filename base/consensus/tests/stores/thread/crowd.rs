@@ -1,4 +1,5 @@
-//! A crowded turn uses other threads, and answers as any other turn (CS-12).
+//! Tests that a turn with many requests uses the thread pool, and gives the same replies as any other turn
+//! (CS-12).
 
 use std::sync::{Arc, Barrier};
 
@@ -45,7 +46,7 @@ async fn the_crew_keeps_the_order_of_each_group() {
     let reads = join_all((0..GROUPS).map(|group| tokio::task::unconstrained(read(group))));
     let mut all = std::pin::pin!(join(writes, reads));
 
-    // All requests come while the consensus thread is held up, so one turn takes them.
+    // Send all requests while the consensus thread is blocked, so that one turn handles them all.
     let gate = Arc::new(Barrier::new(2));
     let its_gate = Arc::clone(&gate);
     let mut holding = std::pin::pin!(handle.local(move |_, _| (its_gate.wait(), its_gate.wait())));

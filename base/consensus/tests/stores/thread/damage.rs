@@ -1,4 +1,4 @@
-//! Wrong rows are never served, and only the group that has them is rebuilt.
+//! Tests that corrupt rows are never served, and that only the affected group is rebuilt.
 
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
@@ -12,7 +12,7 @@ use rand_chacha::ChaCha8Rng;
 
 use super::{machine_of, options, row, start, write};
 
-/// Both are in the same database.
+/// Two groups that are stored in the same sled database.
 const GROUPS: [u16; 2] = [3, 7];
 
 fn noise(bytes: usize, group: u16) -> Bytes {
@@ -29,7 +29,7 @@ fn pages(directory: &Path, group: u16) -> File {
     File::options().write(true).open(directory.join(format!("state/pages/{group:05}.0"))).unwrap()
 }
 
-/// The row of a group, once it can be read.
+/// Returns the row of a group, retrying until it can be read.
 async fn served_row(handle: &Handle, group: u16) -> Bytes {
     loop {
         let read = move |views: &eggs_consensus::Views<'_>, _| views.get(GroupId(group))?.get(b"row").ok()?;
@@ -46,7 +46,7 @@ async fn a_row_without_its_hash_is_not_served() {
     write(&handle, 3, 1, b"a").await;
     runner.stop();
     let db = loop {
-        // The threads of the last run hold the file for a moment.
+        // Retry, because the previous run's threads keep the file locked for a moment.
         if let Ok(db) = sled::open(directory.path().join("state/3/sled")) {
             break db;
         }
@@ -84,7 +84,7 @@ async fn a_damaged_page_rebuilds_only_its_group_whenever_it_is_found() {
     }
 }
 
-/// Its groups start after `spawn` has returned.
+/// The groups of a large store start only after `spawn` has returned.
 #[tokio::test]
 async fn requests_wait_for_the_groups_of_a_large_store() {
     const BYTES: usize = 3 << 20;

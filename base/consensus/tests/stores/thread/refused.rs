@@ -1,6 +1,6 @@
-//! A refusal by the system is not damage. A start on a read-only disk, or with too few descriptors, ends with an
-//! error, and the state stays where it is. On a full disk a store uses its ballast, and then the space of its state.
-//! A state that cannot be read is rebuilt.
+//! Tests that an operation rejected by the OS is not treated as damage. Starting on a read-only disk, or with
+//! too few file descriptors, fails with an error and leaves the state in place. On a full disk, a store uses
+//! the space of its ballast, and then the space of its state. A state that cannot be read is rebuilt.
 
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
@@ -18,10 +18,10 @@ use rand_chacha::ChaCha8Rng;
 use super::{crash, machine_of, options, row, start, write};
 
 const GROUPS: [u16; 3] = [0, 3, 255];
-/// For the process that may open only few files.
+/// The environment variable that passes the directory to the child process, which has a low open file limit.
 const DIRECTORY: &str = "EGGS_TEST_DIRECTORY";
 
-/// A small disk in memory, which exists as long as this value.
+/// A small tmpfs that is unmounted when this value is dropped.
 struct Disk(PathBuf);
 
 impl Disk {
@@ -37,7 +37,7 @@ impl Disk {
 
     fn remount(&self, options: &str) {
         let option = format!("remount,{options}");
-        // Threads of the last run may hold a file for a moment.
+        // Retry, because the previous run's threads may keep a file open for a moment.
         while !Command::new("mount").args(["-o", &option]).arg(&self.0).status().unwrap().success() {
             std::thread::yield_now();
         }
@@ -67,8 +67,8 @@ impl Drop for Disk {
     }
 }
 
-/// Writes to some groups and crashes. Returns the inode of the state, which shows later whether it is still
-/// the same.
+/// Writes to some groups and simulates a crash. Returns the inode of the state, so that the caller can later
+/// check whether the state was rebuilt.
 async fn used(directory: &Path) -> u64 {
     fs::create_dir_all(directory).unwrap();
     let (handle, runner) = start(directory).await;
@@ -104,7 +104,8 @@ async fn assert_as_before(directory: &Path, state: u64) {
 #[tokio::test]
 async fn a_full_disk_is_no_damage() {
     let folder = tempfile::tempdir().unwrap();
-    // Its ballast has room for a new segment of each sled, and for what the log allocates ahead.
+    // On a disk of this size, the ballast is large enough for a new segment in each sled database and for the
+    // log's preallocation.
     let disk = Disk::with_size(folder.path(), "size=256m");
     let directory = folder.path().join("store");
     let state = used(&directory).await;
@@ -113,7 +114,7 @@ async fn a_full_disk_is_no_damage() {
     disk.fill_but(0);
     assert_as_before(&directory, state).await;
     assert!(!directory.join("ballast").exists());
-    // Now it has none, like a store of an earlier version.
+    // The store now has no ballast, like a store created by an earlier version.
     for kib in [0, 4, 8, 16, 32, 64, 128, 256, 512, 1024, 2048] {
         disk.fill_but(kib << 10);
         match spawn(&options(&directory), machine_of, |_| {}) {
@@ -130,7 +131,7 @@ async fn a_full_disk_is_no_damage() {
     assert!(directory.join("ballast").exists() && !directory.join("state.damaged").exists());
 }
 
-/// Another program takes all that is free, and then the space of the ballast too (CS-8, CS-9).
+/// Another program uses up all free space, and then also the space released by the ballast (CS-8, CS-9).
 #[tokio::test]
 async fn a_store_whose_log_finds_no_room_goes_on_in_the_space_of_its_state() {
     let folder = tempfile::tempdir().unwrap();
@@ -147,14 +148,14 @@ async fn a_store_whose_log_finds_no_room_goes_on_in_the_space_of_its_state() {
             tokio::task::yield_now().await;
         }
         if snapshot_is == "gone" {
-            // By then the log is cut, and it goes on after the snapshot.
+            // Wait until the log has been truncated, and then append an entry after the snapshot.
             while !handle.status().await.iter().any(|status| status.snapshot_index > 0) {}
             write(&handle, GROUPS[0], 2, b"b").await;
             fs::remove_file(&snapshot).unwrap();
         } else if is_snapshot_damaged {
             File::options().write(true).open(&snapshot).unwrap().write_all_at(b"?", 30).unwrap();
         }
-        // It stands for the pages that sled does not need any more.
+        // This file simulates pages that sled no longer needs.
         let unneeded = directory.join("state/unneeded");
         fs::write(&unneeded, vec![1; 20 << 20]).unwrap();
         disk.fill_but(0);
@@ -163,7 +164,7 @@ async fn a_store_whose_log_finds_no_room_goes_on_in_the_space_of_its_state() {
         }
         assert!(handle.is_almost_full());
         disk.fill_but(0);
-        // More than the log has allocated ahead.
+        // Write more than the log has preallocated.
         let mut command = vec![0; 3 << 20];
         ChaCha8Rng::seed_from_u64(1).fill_bytes(&mut command);
         let written = loop {
@@ -187,7 +188,7 @@ async fn a_store_whose_log_finds_no_room_goes_on_in_the_space_of_its_state() {
     }
 }
 
-/// The damaged state is removed, so that there is room for the one that replaces it.
+/// The damaged state is removed to free space for its replacement.
 #[tokio::test]
 async fn a_damaged_state_is_not_kept_on_a_disk_it_would_fill() {
     let folder = tempfile::tempdir().unwrap();
@@ -217,7 +218,7 @@ async fn a_read_only_disk_is_no_damage() {
     assert_as_before(&directory, state).await;
 }
 
-/// Opens the store and stops it again, or says why it cannot.
+/// Opens the store and stops it again, or prints why it cannot be opened.
 #[tokio::test]
 #[ignore = "runs in the process that may open few files"]
 async fn open() {
@@ -259,12 +260,12 @@ async fn too_many_open_files_are_no_damage() {
     assert_as_before(&directory, state).await;
 }
 
-/// A bad block is under the state, and the log is fine.
+/// Simulates a bad disk block under the state, while the log is intact.
 #[tokio::test]
 async fn a_state_that_cannot_be_read_is_made_again() {
     let directory = tempfile::tempdir().unwrap();
     let before = used(directory.path()).await;
-    // Opening a terminal that is still locked gives an input/output error.
+    // Opening a pseudo-terminal that is still locked fails with an I/O error.
     let terminal = File::options().read(true).write(true).open("/dev/ptmx").unwrap();
     let info = fs::read_to_string(format!("/proc/self/fdinfo/{}", terminal.as_raw_fd())).unwrap();
     let number = info.lines().find_map(|line| line.strip_prefix("tty-index:")).unwrap().trim();

@@ -1,4 +1,4 @@
-//! `backup verify`: a trial restore beside the living cluster.
+//! `backup verify`: runs a trial restore alongside the running cluster.
 
 use std::path::{Path, PathBuf};
 
@@ -15,18 +15,18 @@ use crate::failure::Outcome;
 use crate::output::{Out, count, json_time, size};
 use crate::{interrupt, restoring};
 
-/// Unlike /tmp, it is on a disk as a rule.
+/// Default scratch directory. Unlike /tmp, it is usually on a disk.
 const LARGE_TEMPORARY: &str = "/var/tmp";
 
 #[derive(Debug, Args)]
 pub struct BackupVerify {
-    /// A disk or the bucket, as `eggsctl backup status` names it [default: the first disk, and the bucket]
+    /// A disk or the bucket, as shown by `eggsctl backup status` [default: the first disk, and the bucket]
     #[arg(value_name = "PLACE")]
     place: Option<String>,
-    /// The share of the contents that is read, from 0% to 100%. Of the rest, only the presence is checked
+    /// Percentage of the file contents to read, from 0% to 100%. The rest is only checked for presence
     #[arg(long, value_name = "SHARE", default_value = "1%", value_parser = share)]
     read: f64,
-    /// A directory with room for a copy of all metadata, which is removed again [default: TMPDIR, else /var/tmp]
+    /// Directory with enough free space for a temporary copy of all metadata [default: TMPDIR, else /var/tmp]
     #[arg(long, value_name = "DIR")]
     scratch: Option<PathBuf>,
     #[command(flatten)]
@@ -43,7 +43,7 @@ struct JsonDrilled<'a> {
     cut: Option<String>,
     passed: bool,
     problems: &'a [String],
-    /// These include deleted ones.
+    /// Number of files, including deleted ones.
     files: u64,
     directories: u64,
     spans: u64,

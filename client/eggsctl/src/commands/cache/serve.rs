@@ -14,11 +14,13 @@ use crate::failure::{Failure, Outcome};
 
 /// Serve this host's cache to peers, and files over HTTP
 ///
-/// Run one on each host that reads the same slow files. Hosts with the same login then fetch every piece from the disks or the bucket once,
-/// and get it from each other. Mounts and commands find these servers by themselves. It runs until Ctrl-C or SIGTERM.
+/// Run one server on each host that reads the same slow files. Hosts with the same login then fetch every
+/// piece from the disks or the bucket only once, and get it from each other. Mounts and commands find these
+/// servers automatically. The server runs until Ctrl-C or SIGTERM.
 ///
-/// The same port has a REST API for files (/api/files/PATH), which acts with this login, and /metrics. The API answers the local user who
-/// runs the server, and over TLS programs that show the token of `eggsctl cache token`.
+/// The same port serves /metrics and a REST API for files (/api/files/PATH), which acts with this login. The
+/// API accepts requests from the local user who runs the server and, over TLS, from programs that present the
+/// token from `eggsctl cache token`.
 #[derive(Debug, Args)]
 pub struct Serve {
     /// Address and port to listen on; port 0 picks a free one
@@ -33,22 +35,23 @@ pub struct Serve {
     directory: CacheDir,
     #[command(flatten)]
     cache: CacheArgs,
-    /// How much it keeps for peers, beside the cache of this host; 0 is no limit
+    /// Maximum size of the cache for peers, in addition to this host's own cache; 0 means no limit
     #[arg(long, env = "EGGS_PEER_SIZE", value_name = "SIZE", default_value = "5G", value_parser = sizes::typed)]
     peer_size: u64,
-    /// How often both are pruned of what has outlived its TTL, or `never`
+    /// How often data that has outlived its TTL is pruned from both caches, or `never`
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = period)]
     prune_every: Duration,
     #[command(flatten)]
     peers: PeerArgs,
 }
 
-/// Print the token with which programs on other hosts use the REST API of `cache serve`
+/// Print the token that programs on other hosts need for the REST API of `cache serve`
 ///
-/// It is good for all servers with this login, until the login is revoked. Keep it as secret as the login.
+/// The token is valid for all servers with this login, until the login is revoked. Keep it as secret as the
+/// login.
 #[derive(Debug, Args)]
 pub struct Token {
-    /// Print the certificate by which they recognise these servers instead, as for `curl --cacert`
+    /// Print the certificate that identifies these servers instead, for example for `curl --cacert`
     #[arg(long)]
     certificate: bool,
 }

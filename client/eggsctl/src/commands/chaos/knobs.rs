@@ -1,4 +1,4 @@
-//! The knobs of a client, as flags and variables.
+//! The knobs (settings) of a chaos client, as flags and environment variables.
 
 use std::time::Duration;
 
@@ -11,38 +11,38 @@ use eggs_chaos::{Fault, Glob, Knobs, Preset, Settings, parse_chance, parse_time}
     next_help_heading = "Knobs (a bare TIME is milliseconds; flags win over variables, and these over the preset)"
 )]
 pub struct KnobArgs {
-    /// The rules, and the defaults of the other knobs. classic is harsher than NFS, nfs does what Linux's client does, and none is a plain
-    /// mirror [default: classic]
+    /// The consistency rules, and the defaults for the other knobs. classic is harsher than NFS, nfs behaves
+    /// like Linux's NFS client, and none is a plain mirror [default: classic]
     #[arg(long, value_parser = PossibleValuesParser::new(Preset::ALL.map(|(name, _)| name)).try_map(|name| name.parse::<Preset>()))]
     preset: Option<Preset>,
-    /// How long a client keeps attributes, listings and missing names [classic: 1500]
+    /// How long a client caches attributes, listings and missing names [classic: 1500]
     #[arg(long, env = "CHAOSFS_META_TTL_MS", value_name = "TIME", value_parser = parse_time, allow_negative_numbers = true)]
     meta_ttl: Option<Duration>,
-    /// How long others read the former bytes and size [classic: 800]
+    /// How long other clients still see the old contents and size after a write [classic: 800]
     #[arg(long, env = "CHAOSFS_WRITE_DELAY_MS", value_name = "TIME", value_parser = parse_time, allow_negative_numbers = true)]
     write_delay: Option<Duration>,
-    /// How long others see the former names [classic: 1200]
+    /// How long other clients still see the old names after a rename [classic: 1200]
     #[arg(long, env = "CHAOSFS_RENAME_DELAY_MS", value_name = "TIME", value_parser = parse_time, allow_negative_numbers = true)]
     rename_delay: Option<Duration>,
-    /// The chance that an operation fails with EIO [default: 0]
+    /// Probability that an operation fails with EIO [default: 0]
     #[arg(long, env = "CHAOSFS_DROP_PROB", value_name = "CHANCE", value_parser = parse_chance, allow_negative_numbers = true)]
     drop_prob: Option<f64>,
-    /// Decides all that is left to chance [default: random, and printed]
+    /// Seed for all random decisions [default: random, and printed]
     #[arg(long, env = "CHAOSFS_SEED", value_name = "NUMBER", value_parser = parse_seed, allow_negative_numbers = true)]
     seed: Option<u64>,
-    /// How long each request waits [default: 0]
+    /// Delay added to each request [default: 0]
     #[arg(long, value_name = "TIME", value_parser = parse_time, allow_negative_numbers = true)]
     latency: Option<Duration>,
-    /// Disturb only the paths that match, and what is below them; may be repeated
+    /// Affect only matching paths and everything below them; may be repeated
     #[arg(long, value_name = "GLOB")]
     only: Vec<Glob>,
-    /// Let an operation fail, as in 'write:*.db:ENOSPC:0.1' (a chance) or 'rename:*:EIO:3:after' (the third, after its effect); may be
-    /// repeated
+    /// Make an operation fail, as in 'write:*.db:ENOSPC:0.1' (with that probability) or
+    /// 'rename:*:EIO:3:after' (the third call, after it took effect); may be repeated
     #[arg(long, value_name = "OP:GLOB:ERRNO:WHEN")]
     fail: Vec<Fault>,
 }
 
-/// Makes an empty variable count as one that is not set.
+/// Treats an empty environment variable as unset.
 pub fn without_empty_variable(arg: Arg) -> Arg {
     let is_empty = arg.get_env().and_then(std::env::var_os).is_some_and(|value| value.is_empty());
     if is_empty { arg.env(None) } else { arg }

@@ -1,4 +1,4 @@
-//! `chaos mount`, and `chaos serve`: the process in the background that has all mounts of a backing.
+//! `chaos mount`, and `chaos serve`, the background process that serves all mounts of a backing.
 
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::process::CommandExt as _;
@@ -17,8 +17,8 @@ use crate::output::complain;
 
 /// Mount a directory as one client of a network filesystem
 ///
-/// Mount it once for each client. The command stays in the foreground, logs each stale or failed answer with its reason, and unmounts
-/// when it ends.
+/// Mount the directory once for each client. The command stays in the foreground, logs each stale or failed
+/// answer with its reason, and unmounts when it exits.
 #[derive(Debug, Args)]
 #[command(mut_args(without_empty_variable))]
 pub struct Mount {
@@ -30,7 +30,7 @@ pub struct Mount {
     /// The name of the client. Mounts with the same name share caches and knobs [default: client, client-2 …]
     #[arg(long, env = "CHAOSFS_CLIENT_ID", value_name = "NAME", value_parser = parse_client)]
     client_id: Option<String>,
-    /// Return when the mount is ready; `eggsctl chaos umount` ends it
+    /// Return when the mount is ready; unmount it with `eggsctl chaos umount`
     #[arg(long)]
     background: bool,
     /// Append the log to this file
@@ -45,17 +45,18 @@ pub struct Mount {
     /// Write a line of JSON for each request to any mount of the backing
     #[arg(long, value_name = "FILE")]
     trace: Option<PathBuf>,
-    /// Let other users use it. Users other than root may do so only if /etc/fuse.conf has user_allow_other
+    /// Allow other users to access the mount. Users other than root can only set this if /etc/fuse.conf has
+    /// user_allow_other
     #[arg(long)]
     allow_other: bool,
     #[command(flatten)]
     knobs: KnobArgs,
 }
 
-// The backing of a mount is all that its server is told.
+// The backing is the only argument that a mount's server gets.
 #[derive(Debug, Args)]
 pub struct Serve {
-    /// The directory that has the files
+    /// The directory that contains the files
     #[arg(value_name = "BACKING")]
     path: PathBuf,
     /// BACKING is a directory of the cluster
@@ -114,7 +115,8 @@ impl Serve {
             .map_err(refused)
     }
 
-    /// With a path that means the same in another working directory. A cluster is asked here, where its errors can be told apart.
+    /// Validates the backing and makes its path absolute, so that it works from another working directory. A
+    /// cluster is contacted here, where its errors can still be distinguished.
     async fn checked(&self, context: &Context) -> Outcome<Serve> {
         let shown = self.path.display();
         if self.cluster {
@@ -134,7 +136,8 @@ impl Serve {
         }
         let mount = |mountpoint: &Path| {
             let mut command = eggsctl(context, &["mount", "--foreground"], true);
-            // The mount's standard error is a file without a name, which cannot be rotated. Chaos reads only the final error from it.
+            // The mount's standard error is an unnamed file, which cannot be rotated. Chaos only reads the
+            // final error from it.
             command.env("EGGS_LOG", "off");
             command.arg("--").arg(mountpoint).arg(&self.path);
             command
@@ -144,13 +147,13 @@ impl Serve {
     }
 }
 
-/// This program once more, whatever its name is.
+/// Returns a command that runs this program again as `eggsctl`, whatever its file is called.
 fn eggsctl(context: &Context, words: &[&str], needs_cluster: bool) -> Command {
     let mut command = Command::new(std::env::current_exe().unwrap_or_else(|_| "/proc/self/exe".into()));
     command.arg0("eggsctl").args(words);
     if needs_cluster {
         command.arg("--shuckle").arg(context.global.shuckle().join(","));
-        // It has another working directory.
+        // Make the path absolute, because the child has another working directory.
         let login = variable("EGGS_LOGIN_FILE").and_then(|login| std::path::absolute(login).ok());
         command.envs(login.map(|login| ("EGGS_LOGIN_FILE", login)));
     }

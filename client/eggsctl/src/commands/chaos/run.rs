@@ -1,4 +1,5 @@
-//! `chaos run` and `chaos replay`. Exit code 1 always means that the command has failed under chaos, so all other trouble is 2.
+//! `chaos run` and `chaos replay`. Exit code 1 always means that the command failed under chaos, so all other
+//! errors use exit code 2.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt as _;
@@ -16,38 +17,42 @@ use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::{complain, count};
 
-/// Longer than NFS keeps anything, so that a command may wait for that.
+/// Default timeout of a run. It is longer than NFS caches anything, so that a command can wait for caches to
+/// expire.
 const TIMEOUT: Duration = Duration::from_secs(120);
 const ANSWERS_SHOWN: usize = 20;
-/// A long hunt says how far it is after this many seeds.
+/// Number of seeds between progress messages.
 const PROGRESS_EVERY: u64 = 25;
 
-/// Look for a seed with which a command fails, and shrink that failure
+/// Search for a seed that makes a command fail, and shrink that failure
 ///
-/// Each seed gets a fresh backing and mounts, which the command finds in CHAOS_MOUNT_1, CHAOS_MOUNT_2 … The seed draws each delay from 0
-/// to its knob. A first run on a plain mirror shows that the command passes at all. A run fails if its exit code is not 0, or if it takes
-/// longer than --timeout, which is 2m here.
+/// Each seed gets a fresh backing and fresh mounts, which the command finds in CHAOS_MOUNT_1, CHAOS_MOUNT_2 …
+/// The seed picks each delay between 0 and the value of its knob. A first run on a plain mirror checks that
+/// the command passes at all. A run fails if its exit code is not 0, or if it takes longer than --timeout,
+/// which defaults to 2m here.
 ///
-/// Exit codes: 0 nothing was found; 1 a failure was found; 2 wrong usage, or the command fails without chaos too.
+/// Exit codes: 0 nothing was found; 1 a failure was found; 2 wrong usage, or the command fails without chaos
+/// too.
 #[derive(Debug, Args)]
 #[command(mut_args(without_empty_variable))]
 pub struct Run {
-    /// How many mounts there are, each a client of its own
+    /// Number of mounts, each a separate client
     #[arg(long, value_name = "N", default_value_t = 2, value_parser = value_parser!(u8).range(1..=CLIENTS_MAX as i64))]
     clients: u8,
-    /// How many seeds to try, from --seed on
+    /// Number of seeds to try, starting at --seed
     #[arg(long, value_name = "N", default_value_t = 20, value_parser = parse_seeds)]
     seeds: u64,
-    /// Run the command once in every mount, all at the same time. The mount is its working directory, and CHAOS_CLIENT its number
+    /// Run the command once in every mount, all at the same time. The mount is its working directory, and
+    /// CHAOS_CLIENT holds the mount's number
     #[arg(long)]
     each: bool,
     /// Fill each backing with a copy of this directory
     #[arg(long, value_name = "DIR")]
     from: Option<PathBuf>,
-    /// Keep a failure as it was found
+    /// Do not shrink a failure; keep it as it was found
     #[arg(long)]
     no_shrink: bool,
-    /// Where to make the backings, and keep a failure [default: $TMPDIR, else /tmp]
+    /// Where to create the backings and keep a failure [default: $TMPDIR, else /tmp]
     #[arg(long, value_name = "DIR")]
     work_dir: Option<PathBuf>,
     /// The command and its arguments
@@ -146,15 +151,15 @@ fn print(context: &Context, finding: &Finding, command: &[OsString]) {
     tell(context, format!("eggsctl chaos replay {} -- {words}", quoted(trace.as_os_str().as_bytes())));
 }
 
-/// Run a command again as a trace has recorded it
+/// Run a command again, following a recorded trace
 ///
-/// Each request waits for its turn in the trace, and gets the answer of its recorded time. If the command asks something else, a line says
-/// where, and the seed decides from there on.
+/// Each request waits for its turn in the trace, and gets the answer for its recorded time. If the command
+/// makes a different request, a message shows where, and the seed decides from there on.
 ///
 /// Exit codes: 0 the command has passed; 1 it has failed; 2 wrong usage.
 #[derive(Debug, Args)]
 pub struct Replay {
-    /// A trace of `chaos run` or `chaos mount --trace`
+    /// A trace from `chaos run` or `chaos mount --trace`
     #[arg(value_name = "TRACE")]
     trace: PathBuf,
     /// Fill the backing with a copy of this directory [default: the one that the trace names]

@@ -133,7 +133,8 @@ fn kind_of(command: &Command, argument: &Arg, at: usize) -> Option<Kind> {
     }
 }
 
-/// The words of a line without their quotes, as shells split it. The last one is what the line ends with, perhaps nothing.
+/// The words of a line without their quotes, as shells split it. The last one is what the line ends with,
+/// perhaps nothing.
 pub fn words(line: &str) -> Vec<String> {
     let mut words = Vec::new();
     let mut word = None::<String>;
@@ -249,8 +250,8 @@ mod tests {
         assert_eq!(files("eggsctl cp /a /b"), Some(false));
     }
 
-    /// Arguments are recognised by the word for their value, so one that takes a path and is called otherwise would not
-    /// be completed. fish needs the list of options.
+    /// Arguments are recognised by the word for their value, so one that takes a path and is called otherwise
+    /// would not be completed. fish needs the list of options.
     #[test]
     fn all_that_takes_names_is_completed() {
         let root = root();

@@ -15,25 +15,26 @@ use crate::tables;
 
 /// Move every replica and leader off a host
 ///
-/// The disks of the host take no new blocks from then on, but keep those they have; --disks moves these, too.
-/// The command waits until no replica and no leader is left, which needs other hosts with room. If you interrupt it,
-/// the cluster continues. `eggsctl drain` and `eggsctl host drain` are the same command. Example: eggsctl host drain
-/// host-a; later: eggsctl host drain host-a --undo
+/// The host's disks stop accepting new blocks, but keep their existing blocks unless --disks is given. The
+/// command waits until no replica and no leader is left, which requires other hosts with spare capacity. If
+/// you interrupt the command, the cluster continues draining. `eggsctl drain` and `eggsctl host drain` are
+/// the same command. Example: eggsctl host drain host-a; later: eggsctl host drain host-a --undo
 #[derive(Debug, Args)]
 pub struct Drain {
     /// The host, by name: `eggsctl host ls` lists them
     #[arg(value_name = "HOST")]
     host: String,
-    /// Also move the blocks of its disks to other hosts, so that it can be removed; with --undo, also put these back into use
+    /// Also move the blocks on the host's disks to other hosts, so that the host can be removed; with --undo,
+    /// also put the disks back into use
     #[arg(long)]
     disks: bool,
     /// Put the host back into use
     #[arg(long)]
     undo: bool,
-    /// Do not ask if files would survive less
+    /// Do not ask for confirmation if files would survive fewer failures
     #[arg(short, long)]
     yes: bool,
-    /// Do not wait until it is done
+    /// Do not wait until the host is drained
     #[arg(long)]
     no_wait: bool,
     #[command(flatten)]
@@ -46,7 +47,7 @@ pub struct Drain {
 struct JsonDrain<'a> {
     host: &'a str,
     draining: bool,
-    /// No replica and no leader is there.
+    /// Whether the host has no replicas and no leaders left.
     empty: bool,
     replicas: u32,
     leaders: u32,

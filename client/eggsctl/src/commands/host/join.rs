@@ -1,4 +1,5 @@
-//! How a machine becomes a host: `host init` on the first one, `host invite` there and `host join` or `host replace` on the others.
+//! Commands that set up a machine as a host: `host init` and `host invite` on the first machine, and
+//! `host join` or `host replace` on the other machines.
 
 use std::io::{self, IsTerminal as _};
 use std::path::{Path, PathBuf};
@@ -18,17 +19,18 @@ use crate::tables::{self, close_advice};
 
 #[derive(Debug, Args)]
 struct Machine {
-    /// The directory of a disk, best the mount point of a file system of its own, as in /disks/0 or /disks/0:HDD. Can be repeated, or
-    /// followed by several. The class is FLASH without one
+    /// The directory of a disk, ideally the mount point of a dedicated file system, as in /disks/0 or
+    /// /disks/0:HDD. Can be repeated, or followed by several disks. The default class is FLASH
     #[arg(long, value_name = "PATH[:CLASS]", required = true, num_args = 1..)]
     disk: Vec<Disk>,
-    /// The name or address at which other hosts and clients reach this one [default: its name if that leads here, else its address]
+    /// The name or address at which other hosts and clients reach this host
+    /// [default: its name if that leads here, else its address]
     #[arg(long, value_name = "ADDRESS")]
     advertise: Option<String>,
-    /// Run one service on port 5000, eggs-host, and not five
+    /// Run a single service, eggs-host, on port 5000, instead of five services
     #[arg(long)]
     one_process: bool,
-    /// Show the files that it would write, and change nothing
+    /// Show the files that would be written, and change nothing
     #[arg(long)]
     dry_run: bool,
 }
@@ -42,8 +44,8 @@ struct Named {
 
 #[derive(Debug, Args)]
 struct Invited {
-    /// The line of `eggsctl host init` or `host invite`. Without it, it is read from standard input, so that it does not stay in the
-    /// history of your shell
+    /// The invitation line printed by `eggsctl host init` or `host invite`. If omitted, it is read from
+    /// standard input, which keeps it out of your shell's history
     #[arg(value_name = "LINE")]
     line: Option<String>,
 }
@@ -54,7 +56,8 @@ pub struct HostInit {
     machine: Machine,
     #[command(flatten)]
     named: Named,
-    /// How many hosts have a copy of all metadata: 1, 3 or 5. The cluster serves once it has that many. It can be raised later, not lowered
+    /// How many hosts have a copy of all metadata: 1, 3 or 5. The cluster becomes available once it has that
+    /// many hosts. The number can be raised later, but not lowered
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = crate::args::replicas)]
     replicas: u32,
 }
@@ -81,7 +84,7 @@ pub struct HostJoin {
 
 #[derive(Debug, Args)]
 pub struct HostReplace {
-    /// The host that is lost. This machine takes its name
+    /// The lost host. This machine takes over its name
     #[arg(value_name = "NAME", value_parser = host_name)]
     name: String,
     #[command(flatten)]
@@ -205,7 +208,7 @@ fn what_comes_next(joined: &Joined) -> String {
     lines.join("\n")
 }
 
-/// What people do after they have got only the secret.
+/// Returns the manual setup instructions that are printed after `--secret-file` has fetched only the secret.
 fn next_steps(cluster: &str, path: &Path, addresses: &[String]) -> String {
     let file = quoted(path.as_os_str().as_encoded_bytes());
     format!(

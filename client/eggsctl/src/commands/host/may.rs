@@ -1,4 +1,4 @@
-//! `host may-stop` and `host may-remove`: questions that scripts ask before they take a host away.
+//! `host may-stop` and `host may-remove`: checks that scripts run before they stop or remove a host.
 
 use clap::Args;
 use eggs_report::stopping::{Obstacle, is_known};
@@ -10,26 +10,27 @@ use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::tables;
 
-/// Exit with 0 if a host may stop now, as for a restart
+/// Exit with 0 if a host may be stopped now, for example for a restart
 ///
-/// It may if the other hosts can stand in for it, or if waiting would not help, as with one replica. Otherwise this says why not, and exits
-/// with 1. Nothing is reserved, so stop one host at a time. Example: eggsctl host may-stop eggs2 --wait
+/// A host may stop if the other hosts can take over its work, or if waiting would not help, as in a cluster
+/// with one replica. Otherwise the command prints the reason and exits with 1. The check reserves nothing, so
+/// stop one host at a time. Example: eggsctl host may-stop eggs2 --wait
 #[derive(Debug, Args)]
 pub struct MayStop {
     /// The host, by name: `eggsctl host ls` lists them
     #[arg(value_name = "HOST")]
     host: String,
-    /// Wait until it may, indefinitely unless --timeout is given
+    /// Wait until the host may stop, indefinitely unless --timeout is given
     #[arg(long)]
     wait: bool,
     #[command(flatten)]
     json: JsonFlag,
 }
 
-/// Exit with 0 if hosts are drained, so that they may go permanently
+/// Exit with 0 if hosts are drained, so that they may be removed permanently
 ///
-/// Otherwise this prints what is left and the next command, and exits with 1. A name that the cluster does not know counts as drained.
-/// Example: eggsctl host may-remove eggs4 eggs5
+/// Otherwise the command prints what is left and which command to run next, and exits with 1. An unknown host
+/// name counts as drained. Example: eggsctl host may-remove eggs4 eggs5
 #[derive(Debug, Args)]
 pub struct MayRemove {
     /// The hosts, by name
@@ -43,7 +44,7 @@ pub struct MayRemove {
 struct Verdict<'a> {
     host: &'a str,
     may: bool,
-    /// Null if it may.
+    /// The reason why the host must not be stopped or removed. Null if `may` is true.
     why_not: Option<String>,
     next_step: Option<String>,
 }

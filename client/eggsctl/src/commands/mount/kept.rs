@@ -1,4 +1,5 @@
-//! `mount --foreground --keep-mounted`: the command guards the mountpoint, and supervises a process that never unmounts it.
+//! `mount --foreground --keep-mounted`: the command guards the mountpoint, and supervises a process that
+//! never unmounts it.
 
 use std::path::Path;
 
@@ -11,7 +12,7 @@ use crate::failure::Outcome;
 
 impl Mount {
     pub(super) async fn keep(&self, context: &Context, stop: &CancellationToken) -> Outcome {
-        // This comes first, because the cluster may be down for long.
+        // Guard the mountpoint before connecting, because the cluster may be down for a long time.
         eggs_mount::guard(&self.mountpoint).map_err(|error| self.unfit(error))?;
         let at = self.instant(context).await?;
         let child = |program: &Path| self.command(program, context, Process::Kept, at.as_deref());

@@ -1,4 +1,4 @@
-//! The process that has the mount: it connects, opens the cache, and answers the kernel.
+//! The process that serves the mount: it connects, opens the cache, and handles the kernel's requests.
 
 use std::io::{self, Write as _};
 use std::path::Path;
@@ -38,12 +38,13 @@ async fn log_progress(client: Client, every: u64) {
     }
 }
 
-/// A time in a path of `.eggs/at`.
+/// Parses the time in a path below `.eggs/at`.
 fn read_time(text: &str, now: Time) -> Option<Time> {
     Typed::parse(text).ok()?.past(now).ok()
 }
 
-/// Other commands accept the secret in place of a login, so people expect that of a mount, too.
+/// Converts a connection error, adding a hint if `EGGS_SECRET_FILE` is set. Other commands accept the secret
+/// in place of a login, so users expect a mount to accept it too.
 fn not_connected(error: ClientError) -> Failure {
     let has_secret = std::env::var_os("EGGS_SECRET_FILE").is_some_and(|file| !file.is_empty());
     let is_denied = error.refusal() == Some(Refusal::PermissionDenied);
@@ -56,7 +57,8 @@ fn not_connected(error: ClientError) -> Failure {
 }
 
 impl Mount {
-    /// Tries for the grace time, as all calls of the mount do, or for that of `--timeout` if it is shorter.
+    /// Connects to the cluster. Retries for the grace time, like all calls of the mount, or for `--timeout`
+    /// if that is shorter.
     async fn connect(&self, context: &Context, shuckle: &[String]) -> Result<Client, ClientError> {
         let connecting = Client::builder().addresses(shuckle).timeout(self.grace).connect();
         let Some(timeout) = context.global.typed_timeout.filter(|typed| *typed < self.grace) else {
@@ -69,7 +71,8 @@ impl Mount {
         })
     }
 
-    /// Gives the client its cache as soon as that is open. A mount works without it, and waits only briefly for a disk that hangs.
+    /// Opens the cache and attaches it to the client as soon as it is open. A mount works without a cache, so
+    /// this waits only briefly for a hanging disk.
     async fn open_cache(&self, client: &Client, mountpoint: &Path) {
         let client = client.clone();
         let mountpoint = mountpoint.to_owned();
@@ -103,14 +106,14 @@ impl Mount {
         Ok(())
     }
 
-    /// Has the mount, until it is unmounted. `log`: of a process in the background.
+    /// Serves the mount until it is unmounted. `log` is the log file if this is a background process.
     pub(super) async fn serve(
         &self,
         context: &Context,
         stop: &CancellationToken,
         log: Option<&Path>,
     ) -> Outcome {
-        // Half a mount would let programs wait for ever.
+        // Abort on any panic, because a partly working mount would block programs forever.
         eggs_daemon::logging::abort_on_panic();
         eggs_daemon::descriptors::raise_limit();
         let manager = match self.process {
@@ -128,11 +131,11 @@ impl Mount {
             () = stop.cancelled() => return Err(Failure::refused(mountpoint.display(), INTERRUPTED)),
             () = pending.unmounted() => return Ok(()),
         };
-        // It goes on after `stop`, while the mount stores what programs have written.
+        // Metrics are still served after `stop`, while the mount flushes written data.
         let metrics = CancellationToken::new();
         let _until_the_end = metrics.drop_guard_ref();
         match self.serve_metrics(client.clone(), pending.health(), metrics.clone()).await {
-            // Programs wait for this process, and need no metrics.
+            // After a restart, programs are waiting for this process, so continue without metrics.
             Err(error) if pending.is_restart() => tracing::warn!(%error, "metrics are not served"),
             served => served.map_err(|error| Failure::refused("--metrics", error))?,
         }

@@ -1,4 +1,4 @@
-//! What `restore` prints: its plan, and the commands that come next.
+//! Output of `restore`: its plan, and the commands to run next.
 
 use std::path::Path;
 
@@ -15,40 +15,41 @@ use serde::Serialize;
 
 use crate::output::{count, counts, json_time};
 
-/// Clear of the ports of a default cluster.
+/// Listen address suggested for a read-only trial restore. It does not conflict with the ports of a default
+/// cluster.
 const TRIAL_ADDRESS: &str = "127.0.0.1:5100";
 
 #[derive(Debug, Serialize)]
 pub(super) struct JsonRestore {
-    /// False: it has only told what it would do.
+    /// False if the command only printed its plan.
     restored: bool,
     read_only: bool,
     data: String,
     place: String,
     cut_ns: u64,
     cut: Option<String>,
-    /// The old cluster has kept the blocks of this cut.
+    /// Whether the old cluster has kept the blocks that this cut (the instant of the backup) needs.
     promised: bool,
-    /// Of a bucket: it has all contents as of then.
+    /// For a backup in a bucket, the time as of which the bucket has all file contents.
     complete_at_ns: Option<u64>,
     complete_at: Option<String>,
     old_cluster: String,
-    /// Null unless it was restored.
+    /// Id of the new cluster, or null if nothing was restored.
     cluster: Option<String>,
     restores: u32,
     disks: Vec<String>,
     buckets: Vec<String>,
     missing: Vec<JsonMissing>,
-    /// Living files with bytes that are on none of the given disks and buckets.
+    /// Number of live files that have data on none of the given disks and buckets.
     unreadable_files: u64,
     may_be_more_unreadable: bool,
     users: Vec<String>,
     snapshots: usize,
-    /// Null: the cluster gets a new secret.
+    /// Path of the old cluster's secret, or null if the cluster gets a new secret.
     secret_file: Option<String>,
     moved_aside: Vec<String>,
     notes: Vec<String>,
-    /// The commands that come next.
+    /// The commands to run next.
     next: Vec<String>,
 }
 
@@ -93,7 +94,7 @@ pub(super) fn json(plan: &Plan, cloud: &eggs_cloud::Settings, restored: bool) ->
     }
 }
 
-/// What was found, and what will be changed.
+/// Describes the backup that was found and the changes that the restore will make.
 pub(super) fn plan(plan: &Plan, now: Time) -> String {
     let mut lines = plan.notes.iter().map(|note| ("note", note.to_string())).collect::<Vec<_>>();
     let age = match plan.cut.since(now) {
@@ -139,7 +140,7 @@ fn local(time: Time) -> String {
     times::local(time, &TimeZone::system())
 }
 
-/// `None` unless the backup is from a bucket.
+/// Describes up to when the bucket has all file contents. Returns `None` unless the backup is from a bucket.
 fn completeness(plan: &Plan) -> Option<String> {
     let words = match plan.complete_at {
         Some(instant) => format!("complete in the bucket up to {}", local(instant)),
@@ -193,7 +194,8 @@ fn secret(plan: &Plan) -> String {
     }
 }
 
-/// `None` if the old cluster had one, too.
+/// Explains how to get back to the old cluster's number of replicas. Returns `None` if the old cluster also
+/// had one replica, or if the restore is read-only.
 fn replicas(plan: &Plan) -> Option<String> {
     let old = plan.contents.replicas;
     let way = if is_packaged(plan) {
@@ -204,7 +206,7 @@ fn replicas(plan: &Plan) -> Option<String> {
     (old > 1 && !plan.is_read_only).then(|| format!("1, where the old cluster had {old}; {way}"))
 }
 
-/// Whether the packaged services will run the cluster, and not `eggsctl up`.
+/// Returns whether the packaged services will run the cluster, rather than `eggsctl up`.
 fn is_packaged(plan: &Plan) -> bool {
     plan.data == Path::new(PACKAGED_DATA) && plan.contents.is_closed && !plan.is_read_only
 }
@@ -225,7 +227,7 @@ fn changes(plan: &Plan) -> Vec<String> {
     changes
 }
 
-/// Each with its purpose.
+/// Returns the commands to run after the restore, each with its purpose.
 fn commands(plan: &Plan, cloud: &eggs_cloud::Settings) -> Vec<(String, &'static str)> {
     let command = |words: &str| format!("eggsctl {words}");
     if plan.is_read_only {
@@ -277,7 +279,8 @@ fn trial(plan: &Plan, cloud: &eggs_cloud::Settings) -> Vec<(String, &'static str
     ]
 }
 
-/// They name no ids, because the disks of other hosts are missing, too, until those have joined.
+/// Returns the commands that write off lost disks. The commands name no disk ids, because the disks of other
+/// hosts also count as missing until those hosts have joined.
 fn giving_up_disks(plan: &Plan) -> Vec<(String, &'static str)> {
     let purge = (plan.unreadable.files > 0).then_some((
         "purge --yes PATH",
@@ -321,7 +324,7 @@ fn start(plan: &Plan, cloud: &eggs_cloud::Settings) -> (String, &'static str) {
     (up, "start the cluster; add its --listen and --s3 if it had them, and a --disk for each new disk")
 }
 
-/// As `--disk` takes it.
+/// Formats a storage class in the syntax of `--disk`.
 fn typed_class(class: u8) -> String {
     let name = class_name(class.into());
     name.strip_prefix("CLASS").unwrap_or(&name).to_owned()

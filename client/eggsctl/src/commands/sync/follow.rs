@@ -1,4 +1,4 @@
-//! `sync --follow`: prints the rounds of a follower, and asks its questions.
+//! `sync --follow`: prints the result of each round, and asks for confirmation when the follower needs it.
 
 use std::io::IsTerminal as _;
 

@@ -1,4 +1,5 @@
-//! Collects the lines of a batch in a temporary file without a name. So a batch of any size is passed on whole, or not at all.
+//! Collects the lines of a batch in an unnamed temporary file, so that a batch of any size is passed on
+//! completely or not at all.
 
 use std::fs::File;
 use std::io::{self, BufWriter, IntoInnerError, Seek as _, Write as _};
@@ -14,7 +15,8 @@ use crate::output::json_time;
 #[derive(Debug)]
 pub struct Spool {
     json: bool,
-    /// `None` before the first line. The first error stays until the end of the batch.
+    /// The temporary file, or `None` before the first line. The first write error is kept here until the end
+    /// of the batch.
     file: Option<io::Result<BufWriter<File>>>,
 }
 
@@ -43,7 +45,7 @@ impl Spool {
         self.file = None;
     }
 
-    /// Adds the last line, and returns the file, to be read from its beginning.
+    /// Appends the last line of the batch, and returns the file, rewound to its beginning.
     pub fn finish(&mut self, batch: &Batch) -> io::Result<File> {
         if self.json {
             self.add_json(&JsonEnd { at_ns: batch.to.0, at: json_time(batch.to), since_ns: batch.from.0 });

@@ -1,7 +1,8 @@
-//! Whether a host is ready: it has caught up since it was last away, so that the next host may stop.
+//! Decides whether a host is ready, meaning that it has caught up since it was last offline, so that the next
+//! host may stop.
 //!
-//! A ready host stays ready whatever happens to other hosts. Otherwise one failure would make all hosts unready, and nobody could tell
-//! which one to wait for.
+//! A ready host stays ready whatever happens to other hosts. Otherwise one failure would make all hosts
+//! unready, and an operator could not tell which host to wait for.
 
 use std::time::Duration;
 
@@ -11,12 +12,13 @@ use eggs_shuckle_core::safety::Safety;
 use super::{FreshCounts, Obstacle, exposure, is_fit, is_on, is_store_on, listening, missing, needed_disks};
 use crate::view::{View, all_groups, wanted};
 
-/// A host that is out of touch for this long has missed writes. The election of the registry's leader takes much less.
+/// A host that is out of contact for this long has missed writes. The election of the registry's leader takes
+/// much less time.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(15);
-/// A wait for disks or files ends after this time without progress, because some files cannot be mended. It is twice the time after
-/// which the janitor begins to rebuild a lost disk.
+/// A wait for disks or files ends after this time without progress, because some files cannot be repaired.
+/// This is twice the time after which the janitor begins to rebuild a lost disk.
 pub(super) const STALL_MAX: Duration = Duration::from_secs(30 * 60);
-/// The registry, the shards and the coordinator.
+/// Number of stores on a host: one each for the registry, the shards and the coordinator.
 const STORES: usize = 3;
 
 /// Decides from successive maps whether one host is ready.
@@ -33,13 +35,14 @@ enum State {
         counts: FreshCounts,
         progress: Progress,
     },
-    /// `missing_disks`: those of the host that it has stopped waiting for.
+    /// The host is ready. `missing_disks` is the number of its unreadable disks that it has stopped waiting
+    /// for.
     Ready {
         missing_disks: usize,
     },
 }
 
-/// The least work that was seen to be left, and when that last fell.
+/// The smallest amount of remaining work seen so far, and when it last decreased.
 #[derive(Debug)]
 struct Progress {
     to_rebuild: u64,
@@ -60,7 +63,7 @@ impl Progress {
             Obstacle::Disks { spans_left, .. } => (&mut self.to_rebuild, spans_left.unwrap_or(u64::MAX)),
             Obstacle::Exposed { spans, .. } => (&mut self.to_spread, *spans),
             Obstacle::Counting => (&mut self.to_spread, u64::MAX),
-            // The host itself is behind, and no time makes up for that.
+            // The host itself is behind, so this wait never times out.
             _ => {
                 self.at = now;
                 return false;
@@ -83,10 +86,11 @@ impl Readiness {
         }
     }
 
-    /// Returns why the host is not ready. `map`: `None` if the registry has not answered. `now`: the time since [`Readiness::new`].
+    /// Returns why the host is not ready, or `None` if it is ready. `map` is `None` if the registry has not
+    /// replied. `now` is the time since [`Readiness::new`].
     pub fn step(&mut self, map: Option<&pb::ClusterMapReply>, now: Duration) -> Option<Obstacle> {
         let map = map.filter(|map| is_heard(map, &self.host));
-        // This comes first, because a frozen process sees no maps while it is away.
+        // Check this before updating `last_heard`, because a frozen process sees no maps while it is frozen.
         let was_away = now.saturating_sub(self.last_heard) >= SILENCE_MAX;
         if map.is_some() {
             self.last_heard = now;
@@ -125,7 +129,8 @@ fn obstacle(map: &pb::ClusterMapReply, host: &str) -> Option<Obstacle> {
         .or_else(|| exposure(map, &Safety::of(map)))
 }
 
-/// The groups that count on a replica of `host` which is not fit. A replica that only moves here from another host is not waited for.
+/// Returns an obstacle if groups rely on a replica on `host` that is not ready to take over. A replica that
+/// is merely moving here from another host is not waited for.
 fn behind(map: &pb::ClusterMapReply, host: &str) -> Option<Obstacle> {
     let view = View::new(map);
     let waits = |place: &&pb::GroupPlace| {

@@ -1,4 +1,4 @@
-//! The rule on made-up maps of three hosts with two disks each.
+//! Tests the may-stop and readiness rules on synthetic maps of three hosts with two disks each.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use super::*;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// All files survive the loss of a host.
+/// Returns a map in which all files survive the loss of a host.
 fn healthy() -> pb::ClusterMapReply {
     let disk = |(id, host): (u64, &str)| pb::BlockServiceInfo {
         id,
@@ -25,7 +25,7 @@ fn healthy() -> pb::ClusterMapReply {
     with_spans(pb::ClusterMapReply { block_services: disks, ..eggs_report_fixture::map() }, 0)
 }
 
-/// `exposed` spans were written while c was away.
+/// Adds span counts to `map`, including `exposed` spans that were written while host c was offline.
 fn with_spans(map: pb::ClusterMapReply, exposed: u64) -> pb::ClusterMapReply {
     let shape = |in_domains: &[u32], spans| {
         let shape = pb::Shape { data: 4, parity: 2, in_domains: in_domains.to_vec(), ..Default::default() };
@@ -49,7 +49,7 @@ fn without(host: &str, mut map: pb::ClusterMapReply) -> pb::ClusterMapReply {
     map
 }
 
-/// The hosts that may stop, as in "ac".
+/// Returns the names of the hosts that may stop, concatenated as in "ac".
 fn may_stop(map: &pb::ClusterMapReply) -> String {
     ["a", "b", "c"].into_iter().filter(|host| StopCheck::new(host).step(map).is_none()).collect()
 }

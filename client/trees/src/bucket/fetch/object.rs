@@ -22,10 +22,10 @@ use crate::{About, Error, Result, SyncChange, TreePath};
 /// An object is read in parts of this size, [`PARTS_IN_FLIGHT`] at a time.
 const PART_BYTES: u64 = 8 << 20;
 const PARTS_IN_FLIGHT: usize = 8;
-/// What a writer holds at most.
+/// Maximum number of bytes that a file writer holds in memory.
 const WRITER_BYTES: u64 = 192 << 20;
 
-/// Gives a directory the attributes of the object `key`.
+/// Applies the attributes of the marker object `key` to a directory.
 pub(super) async fn apply_marker(job: &Job, key: &str, directory: &Directory, path: &TreePath) -> Result {
     if job.options.dry_run {
         return Ok(());
@@ -36,7 +36,8 @@ pub(super) async fn apply_marker(job: &Job, key: &str, directory: &Directory, pa
     give(job, &found, &imported, path).await
 }
 
-/// Gives a file the attributes of its object. Returns false if it needs the contents, too.
+/// Applies the attributes of an object to its existing file. Returns false if the file's contents must be
+/// downloaded too.
 pub(super) async fn update_in_place(
     job: &Job,
     key: &str,
@@ -60,7 +61,7 @@ pub(super) async fn update_in_place(
     let without_note = Metadata { xattrs: xattrs_of(file), ..file.clone() };
     let is_same =
         xattrs::changes(&without_note, imported.attributes, &imported.xattrs, Mirrored::Objects).is_none();
-    // New attributes would reach its other names.
+    // Changing the attributes in place would also affect the file's other hard links.
     if file.links() > 1 && !is_same {
         return Ok(false);
     }
@@ -68,7 +69,8 @@ pub(super) async fn update_in_place(
         return Ok(true);
     }
     if file.links() == 1 && !job.options.dry_run {
-        // An original gets no note, since it may have more than its object.
+        // Add no note to the original file that the object was exported from, since the file may have more
+        // attributes than its object.
         if !stated.is_ours || record::find(&file.xattrs, SOURCE_ETAG).is_some() {
             compare::add_note(&mut imported, listed, &stated);
         }
@@ -86,7 +88,8 @@ async fn give(job: &Job, found: &Metadata, imported: &Imported, path: &TreePath)
         .about(path)
 }
 
-/// Returns the size. `None`: the listing was out of date, and the object is gone. `path` is in `directory`.
+/// Downloads the object `key` to `path`, which is in `directory`, and returns its size. Returns `None` if the
+/// listing was out of date and the object has been deleted.
 pub(super) async fn download(
     job: &Job,
     key: &str,
@@ -104,7 +107,8 @@ pub(super) async fn download(
         Err(error) if error.kind() != ErrorKind::NotFound => return Err(job.failure(key, &error)),
         _ => return Ok(None),
     };
-    // Only a file can have the second name beside a directory.
+    // Create a symbolic link only under the object's own name, because only a regular file can use the second
+    // name that it gets beside a directory of the same name.
     if let Some(name) = path.name().filter(|name| key.as_bytes().ends_with(name))
         && let Some(attributes) = links::attributes(job, &object, key)
     {
@@ -114,7 +118,7 @@ pub(super) async fn download(
         return Ok(Some(object.size));
     }
     let stated = Stated::of(object, key, InodeType::File).with_tags(job, key).await?;
-    // Only the extended attributes depend on the CRC.
+    // The CRC is not known yet. Passing 0 is fine, because only the extended attributes depend on it.
     let Imported { attributes, lacks, .. } = stated.imported(job, 0, None);
     let entry =
         directory.make(path.name().unwrap_or_default()).replace(Replace::File).size_hint(stated.object.size);
@@ -142,7 +146,8 @@ fn length(pieces: &[Bytes]) -> u64 {
     pieces.iter().map(|piece| piece.len() as u64).sum()
 }
 
-/// The extended attributes for contents that have arrived with this CRC.
+/// Verifies `crc`, the CRC of the downloaded contents, against the object's metadata, and returns the
+/// extended attributes for the file.
 fn checked(job: &Job, key: &str, listed: &Listed, stated: &Stated, crc: u32) -> Result<MoreAttributes> {
     if stated.crc.is_some_and(|stated| stated != crc) {
         return Err(Error::refused(job.name(key), "its bytes do not have the checksum in its metadata"));
@@ -152,7 +157,8 @@ fn checked(job: &Job, key: &str, listed: &Listed, stated: &Stated, crc: u32) -> 
     Ok(xattrs::more(&imported.xattrs))
 }
 
-/// Writes the first `pieces` of an object, and fetches and writes the rest. Returns the CRC of all.
+/// Writes the first `pieces` of an object, then fetches and writes the rest. Returns the CRC of the whole
+/// contents.
 async fn write_all(
     job: &Job,
     key: &str,

@@ -1,10 +1,11 @@
 //! Gives states that continue in the same way the same number.
 //!
-//! Times of the past and tags of requests depend on how a state was reached, but not on how it continues. They are
-//! normalised before the state is hashed:
-//! - All times up to now count as equal. A machine compares such times only to check that an edge does not die before
-//!   it was made or in the future. Messages carry the sender's clock here as they do in production, so this holds in
-//!   every order. Future times, which are the driver's timers, count by their distance from now, rounded.
+//! Times of the past and tags of requests depend on how a state was reached, but not on how it continues.
+//! They are normalised before the state is hashed:
+//! - All times up to now count as equal. A machine compares such times only to check that an edge does not
+//!   die before it was made or in the future. Messages carry the sender's clock here as they do in
+//!   production, so this holds in every order. Future times, which are the driver's timers, count by their
+//!   distance from now, rounded.
 //! - A tag counts as the party that the driver asked with it.
 
 use std::fmt::Write;

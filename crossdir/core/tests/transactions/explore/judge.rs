@@ -11,8 +11,8 @@ use crate::world::model::Model;
 use crate::world::tables::{self, Group, Shards, check, edges};
 use crate::world::{code, made};
 
-/// XD-12: a reader finds exactly one name for every moved inode. An inode that is undeleted or purged has one name or
-/// none, and a directory that has a name exists.
+/// XD-12: a reader finds exactly one name for every moved inode. An inode that is undeleted or purged has one
+/// name or none, and a directory that has a name exists.
 pub fn instant(state: &State) {
     let edges = edges(&state.shards);
     for call in &state.calls {
@@ -165,7 +165,8 @@ pub fn answer(state: &State, n: usize, transaction: TransactionId, reply: &pb::C
         (Op::Rmdir(op), _) => assert_eq!(seen(op.parent, &op.name), None, "XD-9: the directory removed"),
         (Op::Move(op), _) => {
             assert!(leads(op.new_directory, &op.new_name, op.target), "XD-9: the new name");
-            // If a replaced driver gave the answer, the new one may not know the outcome yet. Then readers wait.
+            // If a replaced driver gave the answer, the new one may not know the outcome yet. Then readers
+            // wait.
             let old = found(op.old_directory, &op.old_name).map(|edge| sees(state, edge));
             assert_ne!(old, Some(Sight::Is(op.target)), "XD-9: the old name");
             owns(op.target, op.new_directory);
@@ -210,8 +211,8 @@ pub fn answer(state: &State, n: usize, transaction: TransactionId, reply: &pb::C
     }
 }
 
-/// The name, and the name that a shard may since have given the same inode, before the call that made the first name
-/// was answered.
+/// The name, and the name that a shard may since have given the same inode, before the call that made the
+/// first name was answered.
 fn names_since<'a>(
     state: &'a State,
     directory: u64,
@@ -226,8 +227,8 @@ fn names_since<'a>(
     std::iter::once(name).chain(renamed)
 }
 
-/// Whether a shard alone has since changed what the call is about, by another call. At the end it shows whether this is
-/// right.
+/// Whether a shard alone has since changed what the call is about, by another call. At the end it shows
+/// whether this is right.
 fn has_changed_since(state: &State, n: usize) -> bool {
     let call = &state.calls[n];
     let changed = |(m, other): (usize, &super::state::Call)| {
@@ -277,8 +278,8 @@ pub fn forgetting(coordinator: &Group<CrossdirMachine>, op: &pb::WriteOp) {
     }
 }
 
-/// XD-11: the namespace is whole, every caller was answered, and the result is the same as if the calls had run one
-/// after the other.
+/// XD-11: the namespace is whole, every caller was answered, and the result is the same as if the calls had
+/// run one after the other.
 pub fn end(state: &State, before: &Model) {
     check(&state.coordinator, &state.shards);
     for call in &state.calls {
@@ -316,8 +317,8 @@ pub fn end(state: &State, before: &Model) {
     );
 }
 
-/// Whether the calls that are not in `order` yet can run after it, in some order, with the answers that they got and
-/// with the result `after`. `model` is the namespace after the calls in `order`.
+/// Whether the calls that are not in `order` yet can run after it, in some order, with the answers that they
+/// got and with the result `after`. `model` is the namespace after the calls in `order`.
 fn serial(state: &State, model: &Model, after: &Model, order: &mut Vec<usize>) -> bool {
     if order.len() == state.calls.len() {
         return model == after;

@@ -1,14 +1,16 @@
-//! Calls that one shard answers without the coordinator: a file or directory gets another name in its directory, or a
-//! file is undeleted where it died. If all directories of a call are on one shard, its client has the choice.
+//! Calls that one shard answers without the coordinator: a file or directory gets another name in its
+//! directory, or a file is undeleted where it died. If all directories of a call are on one shard, its client
+//! has the choice.
 //!
-//! They are written as requests to the coordinator, so that they can be checked and ordered like the other calls.
+//! They are written as requests to the coordinator, so that they can be checked and ordered like the other
+//! calls.
 
 use eggs_proto::{CrossdirError, InodeId, ServiceError, ShardError, ShardId, pb};
 use pb::crossdir_request::Op;
 use pb::{crossdir_reply, write_op, write_result};
 
-/// The request to the shard, or `None` if the call is for the coordinator. `alone`: if the client has the choice, it asks
-/// the shard.
+/// The request to the shard, or `None` if the call is for the coordinator. `alone`: if the client has the
+/// choice, it asks the shard.
 pub fn write(op: &Op, alone: bool) -> Option<(ShardId, pb::WriteOp)> {
     let (directory, op) = match op {
         Op::Move(op) if op.old_directory == op.new_directory && op.replaced_directory == 0 => {

@@ -11,8 +11,8 @@ use crate::world::{exchange, mkdir, mkdir_path, purge, put_small, rename, rmdir,
 
 const ROOT: u64 = InodeId::ROOT.0;
 
-/// Inodes by their names: the directories `/a`, `/a/b` and `/c`, the files `/f` and `/c/g`. Dead are the directories
-/// `/d` and `/e`, in which a file died, and `/c/k`, a file of the root's shard.
+/// Inodes by their names: the directories `/a`, `/a/b` and `/c`, the files `/f` and `/c/g`. Dead are the
+/// directories `/d` and `/e`, in which a file died, and `/c/k`, a file of the root's shard.
 #[derive(Debug, Default)]
 pub struct Places {
     pub a: u64,
@@ -135,8 +135,8 @@ fn targets(op: &Op) -> Vec<u64> {
     }
 }
 
-/// Whether two operations conflict: they change the same name, or one moves or removes a directory that the other
-/// changes.
+/// Whether two operations conflict: they change the same name, or one moves or removes a directory that the
+/// other changes.
 pub fn meet(one: &Op, other: &Op) -> bool {
     let is_in_the_way = |one: &Op, other: &Op| {
         let theirs = names(other);

@@ -20,8 +20,8 @@ use crate::world::code;
 use crate::world::tables::{Group, Shards};
 
 pub const MS: u64 = 1_000_000;
-/// Times begin here. [`canon`] recognises a time by this range of numbers: inodes are above it, all other numbers
-/// below.
+/// Times begin here. [`canon`] recognises a time by this range of numbers: inodes are above it, all other
+/// numbers below.
 pub const BEGINNING: u64 = 1_000_000_000 * MS;
 
 /// Something that can happen next.
@@ -37,7 +37,8 @@ pub enum Action {
     Tick,
     /// The driver dies. Answers on their way are lost; requests and proposals arrive late.
     Crash,
-    /// Another driver takes over. From now on the log ignores clearances and ends that the old driver proposed.
+    /// Another driver takes over. From now on the log ignores clearances and ends that the old driver
+    /// proposed.
     TakeOver,
 }
 
@@ -46,12 +47,13 @@ pub enum Action {
 pub struct Bounds {
     pub crashes: u32,
     pub losses: u32,
-    /// Timers up to this length, in milliseconds, may also run out while messages are on their way. So ends are
-    /// recorded, and with a higher value transactions are also forgotten, while others still run.
+    /// Timers up to this length, in milliseconds, may also run out while messages are on their way. So ends
+    /// are recorded, and with a higher value transactions are also forgotten, while others still run.
     pub hasty_ms: u64,
-    /// Saves states. A step that a shard remembers does nothing when it is repeated, so such repetitions arrive at one
-    /// moment only: those of the current driver at once, those of a dead driver at the end, when everything is
-    /// forgotten ([`State::come_too_late`]). Proposals of a replaced driver arrive at once.
+    /// Saves states. A step that a shard remembers does nothing when it is repeated, so such repetitions
+    /// arrive at one moment only: those of the current driver at once, those of a dead driver at the end,
+    /// when everything is forgotten ([`State::come_too_late`]). Proposals of a replaced driver arrive at
+    /// once.
     pub brief: bool,
     /// The driver does not die, but learns nothing from the log any more, and continues beside the new one.
     pub lives_on: bool,
@@ -261,7 +263,8 @@ impl State {
             return vec![Action::Deliver(n)];
         }
         actions.extend(self.beginnings());
-        // When all transactions are finished, the shards forget them independently, so one order stands for all.
+        // When all transactions are finished, the shards forget them independently, so one order stands for
+        // all.
         let ending = self.all_begun() && self.driver().unfinished() == 0;
         let first = self.messages.iter().filter(|message| !message.stale).map(|message| &message.text).min();
         for (n, message) in self.messages.iter().enumerate() {
@@ -300,8 +303,8 @@ impl State {
         (0..self.calls.len()).filter(can_begin).map(Action::Begin)
     }
 
-    /// While there is no driver, only proposals matter. The next driver is made from the log, so everything else can
-    /// just as well happen after it is made or before the old one died.
+    /// While there is no driver, only proposals matter. The next driver is made from the log, so everything
+    /// else can just as well happen after it is made or before the old one died.
     fn actions_without_driver(&self) -> Vec<Action> {
         let mut actions = vec![Action::TakeOver];
         for (n, message) in self.messages.iter().enumerate() {
@@ -505,7 +508,8 @@ impl State {
         self.messages.retain(|message| !(message.stale && message.moot));
     }
 
-    /// Whether the request would change nothing. Before a crash there are no such requests, as nothing is repeated.
+    /// Whether the request would change nothing. Before a crash there are no such requests, as nothing is
+    /// repeated.
     fn is_moot(&self, request: &Output) -> bool {
         let Output::SendWrite { shard, op, .. } = request else { return false };
         if !self.left.brief || !self.crashed {

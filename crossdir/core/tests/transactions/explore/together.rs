@@ -1,4 +1,5 @@
-//! A tree that is mostly on one shard. What its clients ask the coordinator for, they can also ask that shard for.
+//! A tree that is mostly on one shard. What its clients ask the coordinator for, they can also ask that shard
+//! for.
 
 use eggs_proto::{InodeId, ShardId, pb};
 use pb::Replace::{File, Refuse};
@@ -14,8 +15,8 @@ const ROOT: u64 = InodeId::ROOT.0;
 /// The shard of `/a` and of all below it.
 const HERE: ShardId = ShardId(2);
 
-/// The directories `/a`, `/a/b`, `/a/e` and `/c`, and the files `/a/f` and `/a/b/g`. Dead are the directory `/a/d` and the file
-/// `/a/e/k`. The root is on shard 1, `/c` and that file on 3, all else on 2.
+/// The directories `/a`, `/a/b`, `/a/e` and `/c`, and the files `/a/f` and `/a/b/g`. Dead are the directory
+/// `/a/d` and the file `/a/e/k`. The root is on shard 1, `/c` and that file on 3, all else on 2.
 pub fn plant() -> (Tree, Vec<Operation>) {
     let mut state = State::new((1..=3).map(ShardId));
     state.raise();

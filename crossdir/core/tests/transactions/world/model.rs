@@ -133,8 +133,8 @@ impl Model {
         }
     }
 
-    /// Runs an operation. `made` is the id that the real coordinator gave the new directory, or the first of several;
-    /// or the time at which a directory was removed.
+    /// Runs an operation. `made` is the id that the real coordinator gave the new directory, or the first of
+    /// several; or the time at which a directory was removed.
     pub fn apply(&mut self, op: &Op, made: u64) -> Result<(), CrossdirError> {
         match op {
             Op::Mkdir(op) => {

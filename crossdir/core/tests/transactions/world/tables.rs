@@ -116,8 +116,8 @@ pub fn inodes(shards: &Shards) -> BTreeSet<u64> {
     inodes
 }
 
-/// Checks SH-16 when no message is on its way: one edge, living or dead, owns every inode, and every such edge leads to
-/// one.
+/// Checks SH-16 when no message is on its way: one edge, living or dead, owns every inode, and every such
+/// edge leads to one.
 fn check_owned(shards: &Shards) {
     let living = edges(shards).into_values().map(|edge| edge.target);
     let dead = dead(shards).into_iter().map(|((_, name, died_at), row)| {
@@ -155,8 +155,8 @@ pub fn removing(shards: &Shards) -> BTreeSet<u64> {
     transactions
 }
 
-/// Checks XD-11 from outside when no message is on its way: every living directory has one name, in its owner, and
-/// leads to the root; nothing is locked or remembered; `check` finds nothing.
+/// Checks XD-11 from outside when no message is on its way: every living directory has one name, in its
+/// owner, and leads to the root; nothing is locked or remembered; `check` finds nothing.
 pub fn check(coordinator: &Group<CrossdirMachine>, shards: &Shards) {
     let edges = edges(shards);
     let owners = owners(shards);

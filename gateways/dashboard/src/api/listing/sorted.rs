@@ -1,7 +1,8 @@
 //! Puts a whole directory in order, and cuts a page from it.
 //!
-//! The shards list by the bytes of names only, so each page reads the directory again. A cursor is the place of the last entry in the
-//! order, not its number, so that a change between two pages repeats and skips nothing else.
+//! The shards list by the bytes of names only, so each page reads the directory again. A cursor is the place
+//! of the last entry in the order, not its number, so that a change between two pages repeats and skips
+//! nothing else.
 
 use std::cmp::Ordering;
 

@@ -1,6 +1,8 @@
-//! Writes the bytes of a zip as fast as the browser takes them. Nothing is compressed, since this runs in the process of the registry.
+//! Writes the bytes of a zip as fast as the browser takes them. Nothing is compressed, since this runs in the
+//! process of the registry.
 //!
-//! A failure cuts the response off before the zip's table of contents, so no program takes a part for the whole.
+//! A failure cuts the response off before the zip's table of contents, so no program takes a part for the
+//! whole.
 
 use std::io;
 use std::sync::Arc;
@@ -29,7 +31,8 @@ const SMALL_FILE_BYTES: u64 = 128 << 10;
 const CHUNK_BYTES_MIN: usize = 256 << 10;
 /// A download that has stood still for this long gives its memory to others.
 const STALL_MAX: Duration = Duration::from_secs(5 * 60);
-/// Places in the headers of a zip (APPNOTE 4.3.7 and 4.3.12). Three lengths say what follows a record of the table.
+/// Places in the headers of a zip (APPNOTE 4.3.7 and 4.3.12). Three lengths say what follows a record of the
+/// table.
 const LOCAL_FLAGS_AT: usize = 6;
 const TABLE_FLAGS_AT: usize = 8;
 const TABLE_LENGTHS: std::ops::Range<usize> = 28..34;
@@ -160,7 +163,8 @@ impl Member {
     }
 }
 
-/// Escapes what could lead out of the folder that a zip is unpacked in on Windows: backslashes, and the colon of a drive.
+/// Escapes what could lead out of the folder that a zip is unpacked in on Windows: backslashes, and the colon
+/// of a drive.
 pub(super) fn safe_path(path: &[u8]) -> Vec<u8> {
     let mut safe = Vec::with_capacity(path.len());
     for (index, &byte) in path.iter().enumerate() {
@@ -173,8 +177,8 @@ pub(super) fn safe_path(path: &[u8]) -> Vec<u8> {
     safe
 }
 
-/// Writes a block of deflate that is not compressed (RFC 1951, 3.2.4). An empty one is the last. A program that reads the zip as a stream
-/// finds the end of a file only by these.
+/// Writes a block of deflate that is not compressed (RFC 1951, 3.2.4). An empty one is the last. A program
+/// that reads the zip as a stream finds the end of a file only by these.
 fn write_block(file: &mut impl io::Write, block: &[u8]) -> io::Result<()> {
     let length = block.len() as u16;
     file.write_all(&[u8::from(block.is_empty())])?;
@@ -183,7 +187,8 @@ fn write_block(file: &mut impl io::Write, block: &[u8]) -> io::Result<()> {
     file.write_all(block)
 }
 
-/// Sets bit 11 in the flags of a header. `rawzip` does that only for paths from which it drops all before a colon.
+/// Sets bit 11 in the flags of a header. `rawzip` does that only for paths from which it drops all before a
+/// colon.
 fn mark_utf8(header: &mut [u8], flags_at: usize, path: &[u8]) {
     if let Some(high) = header.get_mut(flags_at + 1).filter(|_| str::from_utf8(path).is_ok()) {
         *high |= 0x08;

@@ -1,8 +1,9 @@
 //! What was changed in a file and is not published: a patch on what is below it, not a copy (MT-5).
 //!
-//! A draft has the ranges that were written, how much is kept of what is below, and the size. It can be applied to another version
-//! than the one it was made on ([`Draft::rebase`]): what was written at an offset stays there, and what was appended follows the
-//! end of that version. A draft says only where bytes are; the shell keeps them.
+//! A draft has the ranges that were written, how much is kept of what is below, and the size. It can be
+//! applied to another version than the one it was made on ([`Draft::rebase`]): what was written at an offset
+//! stays there, and what was appended follows the end of that version. A draft says only where bytes are; the
+//! shell keeps them.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -18,7 +19,8 @@ pub enum Origin {
     Stage(StageId),
     /// Another version in the cluster: what was streamed and has no name, or the source of a copy.
     Version(StageId),
-    /// The writer that sends new contents to the cluster while they are written. What it has taken cannot be read from it.
+    /// The writer that sends new contents to the cluster while they are written. What it has taken cannot be
+    /// read from it.
     Stream,
     /// Nowhere: these bytes are zeros.
     Zeros,
@@ -71,13 +73,15 @@ pub struct Draft {
     is_sized: bool,
     /// All that is behind the end of what is below was appended, so it moves with that end.
     is_appended: bool,
-    /// Where the last write ended, and the bytes of the *run* that it is part of: writes of which each began behind the one before.
+    /// Where the last write ended, and the bytes of the *run* that it is part of: writes of which each began
+    /// behind the one before.
     written: u64,
     run: u64,
     /// There was only one run.
     is_in_order: bool,
     is_changed: bool,
-    /// What was written, by where it begins. Pieces do not overlap, and are one if their sources follow each other.
+    /// What was written, by where it begins. Pieces do not overlap, and are one if their sources follow each
+    /// other.
     pieces: BTreeMap<u64, Piece>,
 }
 
@@ -217,8 +221,9 @@ impl Draft {
         self.cut(size..u64::MAX);
     }
 
-    /// The writer of the stream has taken a range of the file. Holes in it count as written from now on, so that they cost no memory.
-    /// What shows of the version below does not: it must follow that version (MT-5).
+    /// The writer of the stream has taken a range of the file. Holes in it count as written from now on, so
+    /// that they cost no memory. What shows of the version below does not: it must follow that version
+    /// (MT-5).
     pub fn streamed(&mut self, range: Range<u64>) {
         let behind = self.shown_below().clamp(range.start, range.end);
         let written: Vec<Part> = self.pieces_in(range.start..behind).collect();
@@ -339,8 +344,8 @@ impl Draft {
     }
 }
 
-/// Where the bytes of a range are, in order and without gaps, seen through drafts of which the newest is the last. The range ends
-/// with the file at the latest.
+/// Where the bytes of a range are, in order and without gaps, seen through drafts of which the newest is the
+/// last. The range ends with the file at the latest.
 pub fn parts(drafts: &[&Draft], range: Range<u64>) -> Vec<Part> {
     let mut parts = Vec::new();
     look(drafts, range, &mut parts);

@@ -1,15 +1,19 @@
 //! Who has a file open, and what a close means: whether the last program that means to write is done.
 //!
-//! The kernel reports every closed descriptor in the same way: that of a program that has finished, the one that a shell closes
-//! after it has redirected output, that of a child that inherited it, and those of a killed process. So the core asks what the
-//! closing process is doing ([`Look`]), and decides by the answer ([`Closer`]):
+//! The kernel reports every closed descriptor in the same way: that of a program that has finished, the one
+//! that a shell closes after it has redirected output, that of a child that inherited it, and those of a
+//! killed process. So the core asks what the closing process is doing ([`Look`]), and decides by the answer
+//! ([`Closer`]):
 //!
-//! - A process that is ended by a signal publishes like any other, unless the file is *guarded*: the writer was replacing older
-//!   contents, or the mount keeps whole files. Then `is_kept` says what becomes of its changes.
-//! - A close while the process still has another descriptor of the file, or while the process that opened the file still has it,
-//!   does not publish: a later close will.
-//! - Neither does a close by a program that has changed nothing, such as `touch`, while another one writes the file.
-//! - Neither does a close of an empty file by a process that cannot be seen: it may be that of a shell. The release publishes it.
+//! - A process that is ended by a signal publishes like any other, unless the file is *guarded*: the writer
+//!   was replacing older contents, or the mount keeps whole files. Then `is_kept` says what becomes of its
+//!   changes.
+//! - A close while the process still has another descriptor of the file, or while the process that opened the
+//!   file still has it, does not publish: a later close will.
+//! - Neither does a close by a program that has changed nothing, such as `touch`, while another one writes
+//!   the file.
+//! - Neither does a close of an empty file by a process that cannot be seen: it may be that of a shell. The
+//!   release publishes it.
 //! - Any other close publishes.
 
 use std::collections::BTreeMap;
@@ -43,10 +47,11 @@ pub enum Look {
 /// What the process that closes a descriptor is doing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Closer {
-    /// It lives. `has_another`: it has another descriptor of the file. `opener_has_it`: another process has opened the file, and
-    /// still has it.
+    /// It lives. `has_another`: it has another descriptor of the file. `opener_has_it`: another process has
+    /// opened the file, and still has it.
     Living { has_another: bool, opener_has_it: bool },
-    /// It is in the middle of `exec`, which waits for the answer. `has_another`: it has another descriptor of the file.
+    /// It is in the middle of `exec`, which waits for the answer. `has_another`: it has another descriptor of
+    /// the file.
     InExec { has_another: bool },
     /// It ends, by this signal, or by itself if that is 0.
     Exiting { signal: u8, opener_has_it: bool },
@@ -124,7 +129,8 @@ struct Handle {
 }
 
 impl Handle {
-    /// Whether its changes are published. If its last process was ended by a signal, older contents stay, and a whole file has:
+    /// Whether its changes are published. If its last process was ended by a signal, older contents stay, and
+    /// a whole file has:
     ///
     /// | | opened by the program itself | redirected output | opened with `O_APPEND` |
     /// |---|---|---|---|
@@ -213,7 +219,8 @@ impl Handles {
         self.has_pages = true;
     }
 
-    /// Whether all changes are of programs that have not closed the file yet, and none was made through this handle.
+    /// Whether all changes are of programs that have not closed the file yet, and none was made through this
+    /// handle.
     pub fn are_of_others(&self, id: HandleId) -> bool {
         let has_changes = self.open.get(&id).is_some_and(|handle| handle.has_changes);
         !has_changes && !self.has_left_changes && !self.has_pages
@@ -233,7 +240,8 @@ impl Handles {
         self.has_left_changes = true;
     }
 
-    /// Whether nothing was changed but by handles that append. `left`: that holds for changes that no open handle has made.
+    /// Whether nothing was changed but by handles that append. `left`: that holds for changes that no open
+    /// handle has made.
     pub fn have_only_appended(&self, left: bool) -> bool {
         let mut writers = self.open.values().filter(|handle| handle.has_changes).peekable();
         let are_there = self.has_left_changes || writers.peek().is_some();
@@ -291,8 +299,9 @@ impl Handles {
         if is_last && self.want_publication() { Close::Publish } else { Close::Later }
     }
 
-    /// Programs that still have the file count as if they had been killed. A close does not say that they are done: each child that they
-    /// start closes its own descriptor. They were not asked to stop, so half of their output replaces nothing.
+    /// Programs that still have the file count as if they had been killed. A close does not say that they are
+    /// done: each child that they start closes its own descriptor. They were not asked to stop, so half of
+    /// their output replaces nothing.
     pub fn cut_off(&mut self) {
         for handle in self.open.values_mut() {
             handle.end.get_or_insert(End::Killed);
@@ -301,7 +310,8 @@ impl Handles {
 
     pub fn release(&mut self, id: HandleId) -> Left {
         let Some(mut handle) = self.open.remove(&id) else { return Left::Nothing };
-        // No program ever had a descriptor of it: the kernel has given up the open, because its program was killed in it.
+        // No program ever had a descriptor of it: the kernel has given up the open, because its program was
+        // killed in it.
         if !handle.was_closed && !handle.has_written {
             handle.end = Some(End::Killed);
         }
@@ -409,7 +419,8 @@ mod tests {
 
     #[test]
     fn output_is_kept_whoever_has_redirected_it_and_closes_first() {
-        // A parent opens the file for a server. The server's first descriptor of it closes in exec, and the parent's own about then.
+        // A parent opens the file for a server. The server's first descriptor of it closes in exec, and the
+        // parent's own about then.
         let in_exec = Closer::InExec { has_another: true };
         for closers in [[in_exec, LAST], [LAST, in_exec]] {
             for (signal, left) in [(TERM, Left::Changes), (KILL, Left::Ruins)] {

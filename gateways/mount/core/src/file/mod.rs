@@ -1,21 +1,26 @@
 //! A file that is open for writing: what was changed in it, who has it open, and what is published when.
 //!
-//! [`FileCore`] decides, without clock, I/O or threads. One task of the shell (`gateways/mount/src/write/task.rs`) owns it and drives it:
+//! [`FileCore`] decides, without clock, I/O or threads. One task of the shell
+//! (`gateways/mount/src/write/task.rs`) owns it and drives it:
 //!
-//! 1. It *asks* before it acts: [`FileCore::place`] says where the bytes of a write go, [`FileCore::read`] where those of a range
-//!    are, and [`FileCore::look`] what must be known of a process that closes the file. These change nothing.
+//! 1. It *asks* before it acts: [`FileCore::place`] says where the bytes of a write go, [`FileCore::read`]
+//!    where those of a range are, and [`FileCore::look`] what must be known of a process that closes the
+//!    file. These change nothing.
 //! 2. It acts: it stores bytes, or looks into `/proc`.
-//! 3. It *reports* what has happened with [`FileCore::step`], and carries out the [`Output`]s in their order. Between question and
-//!    report, nothing else is reported.
+//! 3. It *reports* what has happened with [`FileCore::step`], and carries out the [`Output`]s in their order.
+//!    Between question and report, nothing else is reported.
 //!
-//! If a question is answered with [`Unready::Settle`], the shell first makes a readable version without a name of what it has
-//! streamed, reports [`Event::Settled`], and asks again. [`Output::Publish`] is the only one that runs beside other events; its end is
-//! [`Event::Published`], [`Event::Changed`], [`Event::Refused`] or [`Event::StreamLost`].
+//! If a question is answered with [`Unready::Settle`], the shell first makes a readable version without a
+//! name of what it has streamed, reports [`Event::Settled`], and asks again. [`Output::Publish`] is the only
+//! one that runs beside other events; its end is [`Event::Published`], [`Event::Changed`], [`Event::Refused`]
+//! or [`Event::StreamLost`].
 //!
-//! Reading order: [`draft`] (a patch on what is below it), [`publish`] (drafts become versions), [`plan`] (in which steps),
-//! [`handles`] (what a close means), [`pace`] and `preview` (what is shown before its close), `waiters` (who waits for a version).
+//! Reading order: [`draft`] (a patch on what is below it), [`publish`] (drafts become versions), [`plan`] (in
+//! which steps), [`handles`] (what a close means), [`pace`] and `preview` (what is shown before its close),
+//! `waiters` (who waits for a version).
 //!
-//! This core keeps the invariants MT-1, 2, 4, 5 and 6 ([`crate`]). `gateways/mount/core/tests/mount/file.rs` checks them.
+//! This core keeps the invariants MT-1, 2, 4, 5 and 6 ([`crate`]). `gateways/mount/core/tests/mount/file.rs`
+//! checks them.
 
 pub mod draft;
 mod events;
@@ -40,8 +45,8 @@ use self::waiters::Waiters;
 use crate::errno::Errno;
 use crate::request::{HandleId, RequestId};
 
-/// The largest size that a program can give a file, which is that of ext4. A version lists its holes too, so `truncate` to an exabyte
-/// would take years, and the disk on which changes wait has no such offsets.
+/// The largest size that a program can give a file, which is that of ext4. A version lists its holes too, so
+/// `truncate` to an exabyte would take years, and the disk on which changes wait has no such offsets.
 pub const FILE_BYTES_MAX: u64 = (16 << 40) - 4096;
 /// A publication gives up when other mounts were faster this often in a row.
 const REBASES_MAX: u32 = 32;
@@ -49,8 +54,8 @@ const REBASES_MAX: u32 = 32;
 /// What people have said about files that are written.
 #[derive(Debug, Clone, Copy)]
 pub struct Rules {
-    /// Contents that are written in order are sent to the cluster after this many bytes ([`Streams`]). Shorter files wait in their
-    /// stage for the close.
+    /// Contents that are written in order are sent to the cluster after this many bytes ([`Streams`]).
+    /// Shorter files wait in their stage for the close.
     pub stream_after: u64,
     /// A killed writer leaves no part of a new file.
     pub whole_files: bool,
@@ -62,7 +67,8 @@ enum Name {
     Kept,
     /// The file was removed or replaced. What is written to it goes when the last program closes it.
     Removed,
-    /// Another mount has removed or moved it, or given the name to another file, which must not be overwritten.
+    /// Another mount has removed or moved it, or given the name to another file, which must not be
+    /// overwritten.
     Taken,
 }
 
@@ -79,7 +85,8 @@ pub struct FileCore {
     /// Changes of the name that are going on.
     pauses: u32,
     name: Name,
-    /// The program that made the file has not closed it, and nothing was published yet: the name leads to a placeholder.
+    /// The program that made the file has not closed it, and nothing was published yet: the name leads to a
+    /// placeholder.
     is_new: bool,
     /// The file was made without a name.
     was_unnamed: bool,
@@ -157,7 +164,8 @@ impl FileCore {
         self.is_giving_up
     }
 
-    /// Where the bytes of a write go. The offset of an append is the end of the file, whatever the kernel believes.
+    /// Where the bytes of a write go. The offset of an append is the end of the file, whatever the kernel
+    /// believes.
     pub fn place(&self, offset: u64, length: u64, kind: WriteKind) -> Result<Destination, Unready> {
         let start = if kind == WriteKind::Append { self.size() } else { offset };
         let end = start.checked_add(length).filter(|&end| end <= FILE_BYTES_MAX);
@@ -172,7 +180,8 @@ impl FileCore {
         self.layers.read(range)
     }
 
-    /// What a writer that has the first `from` bytes must get before a write at `to`, which may lie behind the end of the file.
+    /// What a writer that has the first `from` bytes must get before a write at `to`, which may lie behind
+    /// the end of the file.
     pub fn gap(&self, from: u64, to: u64) -> Result<Plan, Unready> {
         let mut parts = self.read(from..to)?;
         if to > self.size() {
@@ -199,7 +208,8 @@ impl FileCore {
         }
     }
 
-    /// Whether bytes can be made those of another version at once. Returns a stage for a version that has none yet.
+    /// Whether bytes can be made those of another version at once. Returns a stage for a version that has
+    /// none yet.
     pub fn prepare_borrow(&self, range: &Range<u64>) -> Result<StageId, Unready> {
         self.prepare_hole(range)?;
         self.layers.prepare_borrow(range.start)
@@ -222,7 +232,8 @@ impl FileCore {
 
     /// What must be known of a thread that closes a descriptor.
     pub fn look(&self, handle: HandleId, thread: u32) -> Look {
-        // Output that was redirected goes to an empty file. The program that has opened it may have closed it, and published that.
+        // Output that was redirected goes to an empty file. The program that has opened it may have closed
+        // it, and published that.
         let may_be_output = self.size() == 0 && self.handles.may_be_redirected(handle);
         if (self.is_changed() || may_be_output || self.has_preview()) && self.is_named() {
             self.handles.look(handle, thread)
@@ -398,8 +409,8 @@ impl FileCore {
         }
     }
 
-    /// Answers a request when all that was changed before is published (MT-2). A file without a name has nothing to wait for.
-    /// `is_heard`: a program gets the answer.
+    /// Answers a request when all that was changed before is published (MT-2). A file without a name has
+    /// nothing to wait for. `is_heard`: a program gets the answer.
     fn wait(&mut self, request: RequestId, is_heard: bool, outputs: &mut Vec<Output>) {
         let number =
             if self.layers.is_changed() { Some(self.layers.number()) } else { self.layers.under_way() };
@@ -425,7 +436,8 @@ impl FileCore {
         }
     }
 
-    /// The answer to a request that no publication follows. A file that is and was empty loses nothing with its name.
+    /// The answer to a request that no publication follows. A file that is and was empty loses nothing with
+    /// its name.
     fn without_publication(&self) -> Result<(), Errno> {
         let has_bytes = self.size() > 0 || self.layers.size_below() > 0;
         if self.name == Name::Taken && has_bytes { Err(Errno::STALE) } else { Ok(()) }
@@ -533,9 +545,9 @@ impl FileCore {
         outputs.extend(self.older.take().map(Older::forget));
         match newest {
             _ if self.is_giving_up => return self.refuse(Errno::IO, outputs),
-            // Another host has removed or moved the file, or has put another one there. If it was moved, it must not miss these changes
-            // without a word. A file that was never published was made on two hosts at the same time: to programs, they have opened the
-            // same one.
+            // Another host has removed or moved the file, or has put another one there. If it was moved, it
+            // must not miss these changes without a word. A file that was never published was made on two
+            // hosts at the same time: to programs, they have opened the same one.
             _ if was_published && newest.is_none_or(|newest| !newest.is_same_file) => {
                 return self.lose_name(Name::Taken, outputs);
             }
@@ -574,8 +586,8 @@ impl FileCore {
         }
     }
 
-    /// Changes were refused, and no program has the file open any more that could save it again. They can be undeleted, unless the
-    /// cluster has no room for them.
+    /// Changes were refused, and no program has the file open any more that could save it again. They can be
+    /// undeleted, unless the cluster has no room for them.
     fn lose(&mut self, errno: Errno, outputs: &mut Vec<Output>) {
         outputs.push(Output::Lost(errno));
         self.discard(errno != Errno::NOSPC, outputs);
@@ -591,7 +603,8 @@ impl FileCore {
         self.put_aside(outputs);
     }
 
-    /// Once nobody writes a file any more whose name does not lead to it, what was written to it goes where it can be undeleted.
+    /// Once nobody writes a file any more whose name does not lead to it, what was written to it goes where
+    /// it can be undeleted.
     fn put_aside(&mut self, outputs: &mut Vec<Output>) {
         if self.name == Name::Taken && self.layers.is_changed() && !self.handles.have_writers() {
             self.discard(true, outputs);

@@ -1,12 +1,13 @@
 //! Tells the output of a running program from a file that is being copied (ADR 0031).
 //!
-//! `tee log` and `curl -o file` open and write a file in the same way, and so do `job > log` and `dd of=file`. Only the writes differ:
-//! output is text or short records that come slowly, and a copy comes fast or in large blocks. Time passes in *rounds*, each of which
-//! ends with [`super::Event::LogsDue`].
+//! `tee log` and `curl -o file` open and write a file in the same way, and so do `job > log` and
+//! `dd of=file`. Only the writes differ: output is text or short records that come slowly, and a copy comes
+//! fast or in large blocks. Time passes in *rounds*, each of which ends with [`super::Event::LogsDue`].
 
 use std::time::Duration;
 
-/// How long a round is. Other hosts see output after a round, a publication, and the second for which they believe a size.
+/// How long a round is. Other hosts see output after a round, a publication, and the second for which they
+/// believe a size.
 pub const ROUND: Duration = Duration::from_secs(2);
 /// More bytes in a round are a copy. Single lines do not count.
 const ROUND_BYTES_MAX: u64 = 128 << 10;
@@ -16,7 +17,8 @@ const BUFFER_BYTES: usize = 8192;
 const RECORD_BYTES_MAX: usize = 1023;
 /// A write of a multiple of this is a full buffer, whatever it ends with.
 const SECTOR_BYTES: usize = 512;
-/// After a sign of a copy, this many rounds with slow writes make the file output again. So does one whole line.
+/// After a sign of a copy, this many rounds with slow writes make the file output again. So does one whole
+/// line.
 const DOUBT_ROUNDS: u8 = 3;
 
 /// What the bytes of a write look like.

@@ -1,4 +1,5 @@
-//! How a draft becomes a version: steps for a writer, in the order of the file, each with a bounded number of bytes in memory.
+//! How a draft becomes a version: steps for a writer, in the order of the file, each with a bounded number of
+//! bytes in memory.
 //!
 //! Holes and what the cluster has already are steps of their own, so that a change costs what was changed.
 
@@ -145,8 +146,8 @@ impl Iterator for Steps<'_> {
     }
 }
 
-/// What must be read for parts that are put together in memory. Parts that are near each other at their origin are read together
-/// with what is between them.
+/// What must be read for parts that are put together in memory. Parts that are near each other at their
+/// origin are read together with what is between them.
 pub fn fetches(parts: &[Part]) -> Vec<Fetch> {
     let mut fetches: Vec<Fetch> = Vec::new();
     for part in parts.iter().filter(|part| part.source.origin != Origin::Zeros) {

@@ -1,7 +1,9 @@
-//! Previews: the first lines of `job > log` are shown to other hosts, although a killed job must leave the older contents (MT-1).
+//! Previews: the first lines of `job > log` are shown to other hosts, although a killed job must leave the
+//! older contents (MT-1).
 //!
-//! A preview is an ordinary version, but the handles stay guarded, and the core remembers the version that it has replaced. If the writers
-//! are killed, that one is published again. A close, a sync or more output makes the preview final.
+//! A preview is an ordinary version, but the handles stay guarded, and the core remembers the version that it
+//! has replaced. If the writers are killed, that one is published again. A close, a sync or more output makes
+//! the preview final.
 
 use super::draft::{Origin, Source, StageId};
 use super::pace::Verdict;
@@ -33,7 +35,8 @@ impl FileCore {
         self.older.is_some()
     }
 
-    /// Decides whether the file is a log that has grown: it is written with `O_APPEND`, or looks like the output of a program.
+    /// Decides whether the file is a log that has grown: it is written with `O_APPEND`, or looks like the
+    /// output of a program.
     pub(super) fn end_round(&mut self) -> Due {
         let verdict = Some(self.pace.end_round()).filter(|_| !self.rules.whole_files);
         let has_grown = self.size() > 0 && self.layers.is_changed() && self.handles.want_publication();

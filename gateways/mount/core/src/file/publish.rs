@@ -1,9 +1,9 @@
 //! How drafts become versions, one after the other (MT-4).
 //!
-//! A publication *seals* the draft: what is written from then on goes into a new draft on top, so a file can be published while it
-//! is written on. When the version is there, it becomes the base of the new draft. If another mount has published the file
-//! meanwhile, both drafts are applied to that version, and the sealed one is tried again. If the publication is refused, the two
-//! become one draft again, and nothing is lost.
+//! A publication *seals* the draft: what is written from then on goes into a new draft on top, so a file can
+//! be published while it is written on. When the version is there, it becomes the base of the new draft. If
+//! another mount has published the file meanwhile, both drafts are applied to that version, and the sealed
+//! one is tried again. If the publication is refused, the two become one draft again, and nothing is lost.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -15,12 +15,14 @@ use super::draft::{Draft, Origin, Part, Source, StageId, parts};
 use super::plan::{Contents, Plan};
 use crate::errno::Errno;
 
-/// Without sharing, each publication of a log copies all of it, and the version before takes room for as long as the past is kept. So a log
-/// that grows slowly is copied no faster than this on average, and no more often.
+/// Without sharing, each publication of a log copies all of it, and the version before takes room for as long
+/// as the past is kept. So a log that grows slowly is copied no faster than this on average, and no more
+/// often.
 const LOG_BYTES_PER_SECOND: u64 = 16 << 10;
 const LOGS_EVERY_MIN: Duration = Duration::from_secs(60);
 
-/// Pieces of one draft. Beyond, a file that is written in very many places is refused more, as if the staging directory were full.
+/// Pieces of one draft. Beyond, a file that is written in very many places is refused more, as if the staging
+/// directory were full.
 const PIECES_MAX: usize = 1 << 20;
 
 /// What the cluster has of a file.
@@ -36,7 +38,8 @@ pub struct Publication {
     pub contents: Contents,
     /// What the name must lead to; `None`: to nothing.
     pub expected: Option<InodeId>,
-    /// The new version begins with all of that one, so programs that read it on other hosts may follow (MT-17).
+    /// The new version begins with all of that one, so programs that read it on other hosts may follow
+    /// (MT-17).
     pub only_grows: bool,
 }
 
@@ -45,19 +48,22 @@ pub struct Publication {
 pub enum Target {
     /// Into this stage, at the offset they have in the file.
     Stage(StageId),
-    /// To a new writer, after all that the file has before the write. What lies between the end of the file and the write is zeros.
+    /// To a new writer, after all that the file has before the write. What lies between the end of the file
+    /// and the write is zeros.
     NewStream,
     /// To the writer of the stream, in the same way: it first gets what lies between its end and the write.
     Stream,
 }
 
-/// When a stream may begin. Each takes much memory, and a write or read behind its end makes all of it a copy in vain.
+/// When a stream may begin. Each takes much memory, and a write or read behind its end makes all of it a copy
+/// in vain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Streams {
     None,
     /// If nothing of an older version is left, and all was written in order.
     OfNewContents,
-    /// Also if only the last writes were in order, and if a version must be copied for it. For when stages run out of room.
+    /// Also if only the last writes were in order, and if a version must be copied for it. For when stages
+    /// run out of room.
     OfAnyRun,
 }
 
@@ -107,7 +113,8 @@ pub(crate) struct Layers {
     is_stream_stale: bool,
     /// Its publication was refused. The writer can try that again, but takes no more bytes.
     is_stream_ended: bool,
-    /// Where the draft's bytes go. In this stage, and only there, every byte is at the offset it has in the file.
+    /// Where the draft's bytes go. In this stage, and only there, every byte is at the offset it has in the
+    /// file.
     stage: StageId,
     unused: StageId,
     /// Stages that may have something.
@@ -174,7 +181,8 @@ impl Layers {
         self.draft.only_appends() && self.sealed.as_ref().is_none_or(|sealed| sealed.draft.only_appends())
     }
 
-    /// Whether a log should be copied once more, `since` the last time: it has grown by a quarter, or it is worth that after this time.
+    /// Whether a log should be copied once more, `since` the last time: it has grown by a quarter, or it is
+    /// worth that after this time.
     pub fn is_worth_a_copy(&self, since: Duration) -> bool {
         let has_grown = self.size().saturating_sub(self.copied) >= self.copied / 4;
         let pause = Duration::from_secs(self.size() / LOG_BYTES_PER_SECOND);
@@ -203,7 +211,8 @@ impl Layers {
         })
     }
 
-    /// Where a write at `start` goes. `stream_after`: the bytes that must have been written in order before a stream begins.
+    /// Where a write at `start` goes. `stream_after`: the bytes that must have been written in order before a
+    /// stream begins.
     pub fn target(&self, start: u64, streams: Streams, stream_after: u64) -> Result<Target, Unready> {
         self.prepare_change(start)?;
         let may_begin = match streams {
@@ -271,7 +280,8 @@ impl Layers {
         is_abandoned
     }
 
-    /// Whether a range from `start` on can refer to another version. Returns a stage for a version that has none yet.
+    /// Whether a range from `start` on can refer to another version. Returns a stage for a version that has
+    /// none yet.
     pub fn prepare_borrow(&self, start: u64) -> Result<StageId, Unready> {
         self.target(start, Streams::None, 0).map(|_| self.unused)
     }
@@ -349,7 +359,8 @@ impl Layers {
         }
     }
 
-    /// Applies the drafts to a version that was published elsewhere. Returns how often that has happened to the sealed one.
+    /// Applies the drafts to a version that was published elsewhere. Returns how often that has happened to
+    /// the sealed one.
     pub fn rebase(&mut self, newest: Option<Version>) -> u32 {
         let Some(sealed) = &mut self.sealed else { return 0 };
         sealed.rebased += 1;
@@ -394,14 +405,15 @@ impl Layers {
         matches!(self.stream, Stream::Open | Stream::Lost(_))
     }
 
-    /// The stage for a stream that no longer has the beginning of the draft, so that its writer cannot finish the file.
+    /// The stage for a stream that no longer has the beginning of the draft, so that its writer cannot finish
+    /// the file.
     pub fn stale_stream(&self) -> Option<StageId> {
         let is_stale = self.stream == Stream::Open && self.is_stream_stale && self.draft.uses_stream();
         is_stale.then_some(self.unused)
     }
 
-    /// Forgets the draft. Returns what the file would have been, if that can be put together and has new bytes.
-    /// `is_on_preview`: the version below has such bytes.
+    /// Forgets the draft. Returns what the file would have been, if that can be put together and has new
+    /// bytes. `is_on_preview`: the version below has such bytes.
     pub fn discard(&mut self, is_on_preview: bool) -> Option<Contents> {
         let size = self.size_below();
         let draft = std::mem::replace(&mut self.draft, Draft::on(size));

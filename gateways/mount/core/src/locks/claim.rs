@@ -13,7 +13,8 @@ use super::{Job, Mode, Range};
 pub(super) struct Claim {
     /// What programs may be granted.
     pub usable: Ranges,
-    /// What the shard may have for this mount: also what is on its way back, and what was asked for without an answer.
+    /// What the shard may have for this mount: also what is on its way back, and what was asked for without
+    /// an answer.
     recorded: Ranges,
     /// Ranges have left `usable` since the last publication began.
     must_publish: bool,
@@ -33,7 +34,8 @@ impl Claim {
         self.recorded.is_empty() && self.queued.is_empty()
     }
 
-    /// What must be taken next to grant `range`. A shared request leaves out what is held, because it would weaken that.
+    /// What must be taken next to grant `range`. A shared request leaves out what is held, because it would
+    /// weaken that.
     pub fn lack(&self, range: Range) -> Option<Range> {
         let range = range.in_cluster();
         self.usable.lack(range).map(|part| if range.mode == Mode::Shared { part } else { range })

@@ -1,8 +1,8 @@
 //! The files that a lock covers beside its own.
 //!
-//! A database locks one file and keeps others open, such as its journal. These must be refreshed, published and fenced with the lock.
-//! Doing that to every open file would show half-written files of other programs, so the names decide: `app.db`, `app.db-journal` and
-//! `app.db.lock` in one directory are a family.
+//! A database locks one file and keeps others open, such as its journal. These must be refreshed, published
+//! and fenced with the lock. Doing that to every open file would show half-written files of other programs,
+//! so the names decide: `app.db`, `app.db-journal` and `app.db.lock` in one directory are a family.
 
 use bytes::Bytes;
 

@@ -1,7 +1,8 @@
 //! The locks of one kind on one file: which call is answered, and which job runs next.
 //!
-//! Each step takes in its event, lets go of ranges that are not used, answers the calls that it can, and begins a job. Letting go comes
-//! before answering, so programs of this host cannot pass a lock among themselves while another host waits.
+//! Each step takes in its event, lets go of ranges that are not used, answers the calls that it can, and
+//! begins a job. Letting go comes before answering, so programs of this host cannot pass a lock among
+//! themselves while another host waits.
 
 use std::time::Duration;
 
@@ -16,7 +17,8 @@ use crate::{Errno, NodeId, RequestId};
 const RANGES_MAX: usize = 16_384;
 /// More unused ranges are not kept, because the shard has room for few.
 const KEPT_MAX: usize = 16;
-/// How long a call that must not block waits for another host to say whether it uses a range. That host may be dead.
+/// How long a call that must not block waits for another host to say whether it uses a range. That host may
+/// be dead.
 const TRY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause after a job that has failed.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -36,9 +38,11 @@ struct Waiter {
 }
 
 impl Waiter {
-    /// What the cluster must grant first. A test takes the range too, since only that tells a kept range from a used one.
+    /// What the cluster must grant first. A test takes the range too, since only that tells a kept range from
+    /// a used one.
     fn request(&self, claim: &Claim) -> Option<(LockAction, Range)> {
-        // A program that waited for shared memory would take what another host has left there for initialised.
+        // A program that waited for shared memory would take what another host has left there for
+        // initialised.
         let waits = self.call.action == Action::Wait && self.call.range.mode != Mode::SharedHere;
         Some((if waits { LockAction::Wait } else { LockAction::Try }, claim.lack(self.call.range)?))
     }
@@ -71,7 +75,8 @@ pub(super) struct File {
     waiters: Vec<Waiter>,
     claim: Claim,
     job: Option<Job>,
-    /// The node that shows all that was written under earlier locks. A file has several nodes while programs read older versions.
+    /// The node that shows all that was written under earlier locks. A file has several nodes while programs
+    /// read older versions.
     fresh: Option<NodeId>,
     /// The latest grant that no refresh has followed.
     grant: Option<u64>,

@@ -1,8 +1,9 @@
 //! The locks that programs of this host have on one file.
 //!
-//! **Shared memory.** SQLite's WAL mode and LMDB map a file and work together through its pages, which two hosts cannot do. The kernel
-//! does not report mappings, but such programs give themselves away. The first one must initialise the memory, so each asks whether
-//! it could lock one byte exclusively, and then keeps a shared lock on that byte. That lock is [`Mode::SharedHere`].
+//! **Shared memory.** SQLite's WAL mode and LMDB map a file and work together through its pages, which two
+//! hosts cannot do. The kernel does not report mappings, but such programs give themselves away. The first
+//! one must initialise the memory, so each asks whether it could lock one byte exclusively, and then keeps a
+//! shared lock on that byte. That lock is [`Mode::SharedHere`].
 
 use std::collections::BTreeMap;
 

@@ -20,7 +20,8 @@ impl Names {
         reply_with(acl::current(name, stored, node.attributes.mode), room)
     }
 
-    /// Without a value, this removes the ACL. `cp -p` sets one for every file, so one that only repeats a mode costs what `chmod` costs.
+    /// Without a value, this removes the ACL. `cp -p` sets one for every file, so one that only repeats a
+    /// mode costs what `chmod` costs.
     pub(super) fn set_acl(
         &self,
         id: NodeId,

@@ -16,7 +16,8 @@ impl Names {
         self.follow_written(id);
         let node = self.nodes.get(id).ok_or(Errno::STALE)?;
         let is_known_here = is_special(node.inode()) || node.written.is_some();
-        // The kernel asks again for what it was told a moment ago: for the time of birth, and after each read.
+        // The kernel asks again for what it was told a moment ago: for the time of birth, and after each
+        // read.
         let known_for = node.known_until.saturating_sub(self.now);
         if (!is_known_here && known_for.is_zero()) || self.nodes.must_recount(node) {
             return Ok(Next::Ask(Call::Stat { view: node.view, inode: node.inode() }));
@@ -25,14 +26,15 @@ impl Names {
         Ok(Next::Reply(Reply::Attributes(self.show(id, node.attributes, believed))))
     }
 
-    /// Takes in attributes that the cluster was asked for. The result is false if they may be older than a change that was made here,
-    /// or if the node stands for another version by now.
+    /// Takes in attributes that the cluster was asked for. The result is false if they may be older than a
+    /// change that was made here, or if the node stands for another version by now.
     pub(super) fn learn(&mut self, id: NodeId, question: &Question, answer: Outcome) -> Result<bool, Errno> {
         let found = match answer {
             Ok(Answer::Found(found)) => found,
             Ok(_) => return Err(Errno::IO),
-            // It was purged, or it was a placeholder. An open file stays as it is. So does an empty one, or its open could not be
-            // repeated any more (`contested`). For others the kernel looks the path up again.
+            // It was purged, or it was a placeholder. An open file stays as it is. So does an empty one, or
+            // its open could not be repeated any more (`contested`). For others the kernel looks the path up
+            // again.
             Err(Errno::NOENT)
                 if self.nodes.get(id).is_some_and(|node| {
                     (node.handles > 0 || node.attributes.size == 0) && node.attributes.is_file()
@@ -57,8 +59,9 @@ impl Names {
 
     pub(super) fn set_attributes(&mut self, id: NodeId, changes: Changes) -> Decision {
         let inode = self.to_change(id)?;
-        // As on a FAT file system: what is shown as the owner of everything cannot be changed. The mount of one user stores the change
-        // without showing it, because `rsync -a` fails if it cannot give a file another of the user's groups.
+        // As on a FAT file system: what is shown as the owner of everything cannot be changed. The mount of
+        // one user stores the change without showing it, because `rsync -a` fails if it cannot give a file
+        // another of the user's groups.
         let is_other = |shown: Option<u32>, given: Option<u32>| {
             given.is_some_and(|given| shown.is_some_and(|shown| shown != given))
         };
@@ -96,7 +99,8 @@ impl Names {
         self.changes += 1;
         let node = self.nodes.get_mut(id).ok_or(Errno::STALE)?;
         if node.inode() != *inode {
-            // It was saved meanwhile, with the attributes of before. Or programs have the former version open, and look at that.
+            // It was saved meanwhile, with the attributes of before. Or programs have the former version
+            // open, and look at that.
             return Ok(Next::Ask(Call::SetAttributes { inode: node.inode(), changes: *changes }));
         }
         // Whoever writes the file has told already.

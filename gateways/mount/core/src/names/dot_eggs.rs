@@ -1,9 +1,10 @@
-//! `.eggs` at the top of a mount: `.eggs/at/TIME` is the tree as it was then, `.eggs/snapshots` lists the instants that snapshots
-//! keep, and `.eggs/dead` has what was deleted.
+//! `.eggs` at the top of a mount: `.eggs/at/TIME` is the tree as it was then, `.eggs/snapshots` lists the
+//! instants that snapshots keep, and `.eggs/dead` has what was deleted.
 //!
-//! They are reached by name and never listed: otherwise `find`, `du` and `grep -r` would walk into every instant. They stand in only
-//! for names that the cluster does not have, so a real `.eggs` works as any directory, and has the three names as well. The kernel
-//! cannot say that a look-up is for mkdir(2), so `.eggs` always exists. It becomes a real directory with the first change in it.
+//! They are reached by name and never listed: otherwise `find`, `du` and `grep -r` would walk into every
+//! instant. They stand in only for names that the cluster does not have, so a real `.eggs` works as any
+//! directory, and has the three names as well. The kernel cannot say that a look-up is for mkdir(2), so
+//! `.eggs` always exists. It becomes a real directory with the first change in it.
 
 use bytes::Bytes;
 use eggs_proto::InodeId;

@@ -1,7 +1,9 @@
-//! A mount that an NFS server exports (MT-24). The kernel then names nodes by file handles, long after it has forgotten them.
+//! A mount that an NFS server exports (MT-24). The kernel then names nodes by file handles, long after it has
+//! forgotten them.
 //!
-//! A handle is the number of a node. That of a directory gives its inode. That of a file does not, so the shell stores where each file was
-//! seen. Before a request, the shell finds its nodes again, because no look-up of a path does that.
+//! A handle is the number of a node. That of a directory gives its inode. That of a file does not, so the
+//! shell stores where each file was seen. Before a request, the shell finds its nodes again, because no
+//! look-up of a path does that.
 
 use std::time::Duration;
 
@@ -81,8 +83,8 @@ impl Names {
         self.nodes.get(id).map(super::nodes::Node::inode)
     }
 
-    /// Takes in where the file of a handle is, as a look-up that began after `asked` changes. Returns the node that it has, with one more
-    /// look-up.
+    /// Takes in where the file of a handle is, as a look-up that began after `asked` changes. Returns the
+    /// node that it has, with one more look-up.
     pub fn found_again(&mut self, id: NodeId, name: NameInDir, found: InodeInfo, asked: u64) -> NodeId {
         if found.attributes.links.is_none() && self.is_as_asked(View::Now, &name, asked) {
             self.nodes.put(id, Some(name.clone()));

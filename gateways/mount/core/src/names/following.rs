@@ -1,8 +1,9 @@
-//! Open files that move on to a newer version: because another host has appended to them, or because a program has taken a lock (MT-17).
+//! Open files that move on to a newer version: because another host has appended to them, or because a
+//! program has taken a lock (MT-17).
 //!
-//! The shell (`gateways/mount/src/follow.rs`) asks how a file is open, finds the newest version, lets the handles read that, and drops the kernel's
-//! pages. Only then does the node stand for the version. If the kernel learned the new size earlier, it would show the zeros with which it
-//! has filled the last page.
+//! The shell (`gateways/mount/src/follow.rs`) asks how a file is open, finds the newest version, lets the
+//! handles read that, and drops the kernel's pages. Only then does the node stand for the version. If the
+//! kernel learned the new size earlier, it would show the zeros with which it has filled the last page.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -104,8 +105,8 @@ impl Names {
         }
     }
 
-    /// The readers of `from` read the version `to` now, and the kernel has no page that differs from it. Returns false if the file was
-    /// opened again or closed meanwhile: then the node stays with its version.
+    /// The readers of `from` read the version `to` now, and the kernel has no page that differs from it.
+    /// Returns false if the file was opened again or closed meanwhile: then the node stays with its version.
     pub fn move_on(&mut self, id: NodeId, from: &OpenVersion, to: InodeInfo) -> bool {
         let Some(node) = self.nodes.get_mut(id) else { return false };
         let last_opened = node.following.as_ref().and_then(|following| following.last_opened);
@@ -119,7 +120,8 @@ impl Names {
         true
     }
 
-    /// `stat` of a file that is open for writing never waits for the cluster, so it is followed in the background.
+    /// `stat` of a file that is open for writing never waits for the cluster, so it is followed in the
+    /// background.
     pub(super) fn follow_written(&mut self, id: NodeId) {
         let node = self.nodes.get_mut(id).filter(|node| node.written.is_some() && node.follows_growth());
         if let Some(following) = node.and_then(|node| node.following.as_mut())

@@ -1,7 +1,8 @@
 //! Hard links: link(2), and files that have several names.
 //!
-//! The place of such a file's node is its name in the anchor (ADR 0044), by whichever name it was found. So all names have one node, and
-//! opens and writes go on when a name is removed. An open does not say by which name it came, so the kernel may not believe these names.
+//! The place of such a file's node is its name in the anchor (ADR 0044), by whichever name it was found. So
+//! all names have one node, and opens and writes go on when a name is removed. An open does not say by which
+//! name it came, so the kernel may not believe these names.
 
 use std::time::Duration;
 
@@ -44,8 +45,8 @@ impl Names {
         Ok(Next::Reply(Reply::Entry(entry)))
     }
 
-    /// The node stays where it is, as if another host had made the link. The kernel believes nothing of the reply, so
-    /// the next request finds the anchor, or a plain file if the old name is gone by then.
+    /// The node stays where it is, as if another host had made the link. The kernel believes nothing of the
+    /// reply, so the next request finds the anchor, or a plain file if the old name is gone by then.
     fn have_linked_plain_file(
         &mut self,
         id: NodeId,

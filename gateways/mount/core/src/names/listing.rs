@@ -1,11 +1,12 @@
 //! Open directories.
 //!
-//! Entries are numbered in the order of their names: 0 and 1 are `.` and `..`. The kernel goes on from a number, and the cluster after
-//! a name. So a listing remembers names by their numbers: those of its page, and a few of the pages before. Names that are made or
-//! removed meanwhile move no others: each is listed at most once, and `rm -r` may remove what it reads.
+//! Entries are numbered in the order of their names: 0 and 1 are `.` and `..`. The kernel goes on from a
+//! number, and the cluster after a name. So a listing remembers names by their numbers: those of its page,
+//! and a few of the pages before. Names that are made or removed meanwhile move no others: each is listed at
+//! most once, and `rm -r` may remove what it reads.
 //!
-//! The root may move on to another directory while it is listed. Then the listing ends with ESTALE, unless it is complete: the kernel
-//! would take the rest of the former directory for names of the new one.
+//! The root may move on to another directory while it is listed. Then the listing ends with ESTALE, unless it
+//! is complete: the kernel would take the rest of the former directory for names of the new one.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,11 +30,13 @@ const REMEMBERED_EACH: u64 = 256;
 /// `.` and `..`, and the number of the first entry after them.
 const DOTS: [&[u8]; 2] = [b".", b".."];
 pub(super) const FIRST: u64 = DOTS.len() as u64;
-/// What an entry takes in a reply beside its name, without and with attributes. All is rounded up to whole words.
+/// What an entry takes in a reply beside its name, without and with attributes. All is rounded up to whole
+/// words.
 const ENTRY_BYTES: usize = 24;
 const ENTRY_PLUS_BYTES: usize = 152;
 const WORD: usize = 8;
-/// For this long after a directory was opened, its names of then are listed if it is being removed. Later they would be too old.
+/// For this long after a directory was opened, its names of then are listed if it is being removed. Later
+/// they would be too old.
 const AS_OPENED_FOR: Duration = Duration::from_secs(10);
 
 /// What is left of a reply.
@@ -80,7 +83,8 @@ pub(super) struct Listing {
     remembered: BTreeMap<u64, Bytes>,
     /// For `.eggs/snapshots`: what the names of the page lead to.
     snapshots: BTreeMap<Bytes, Past>,
-    /// All entries, if the directory has not changed since an earlier listing. Otherwise those that were read so far.
+    /// All entries, if the directory has not changed since an earlier listing. Otherwise those that were read
+    /// so far.
     kept: Option<Arc<[KeptEntry]>>,
     gathered: Option<Gathered>,
 }
@@ -222,7 +226,8 @@ impl Names {
         Ok(Next::Ask(Call::List { view: View::Now, directory, after, first: FIRST, plus: wanted.plus }))
     }
 
-    /// The kernel always wants attributes with its first request. That gets only `.` and `..`, so the next one shows what the program needs.
+    /// The kernel always wants attributes with its first request. That gets only `.` and `..`, so the next
+    /// one shows what the program needs.
     fn list_kept(&mut self, handle: HandleId, wanted: Wanted) -> Decision {
         let listing = self.listings.get(&handle).ok_or(Errno::BADF)?;
         let mut names = Vec::new();
@@ -256,7 +261,8 @@ impl Names {
         dots.map(named).collect()
     }
 
-    /// The directory is being removed, so the page that `call` has asked for is taken from the past. `time`: now, in the cluster.
+    /// The directory is being removed, so the page that `call` has asked for is taken from the past. `time`:
+    /// now, in the cluster.
     pub(super) fn list_as_opened(&self, handle: HandleId, call: &Call, time: Time) -> Decision {
         let Call::List { directory, after, first, plus, .. } = call.clone() else { return Err(Errno::IO) };
         let ago = self.now.saturating_sub(self.listings.get(&handle).ok_or(Errno::BADF)?.opened_at);
@@ -329,7 +335,8 @@ impl Names {
         self.list_from(handle, wanted.offset.max(*first), wanted)
     }
 
-    /// As many entries as there is room for: `.` and `..` if they are wanted, and those of the page from `at` on.
+    /// As many entries as there is room for: `.` and `..` if they are wanted, and those of the page from `at`
+    /// on.
     fn names_from(&mut self, handle: HandleId, at: usize, wanted: Wanted) -> Vec<Named> {
         let mut names = Vec::new();
         let Some(listing) = self.listings.get_mut(&handle) else { return names };

@@ -1,8 +1,9 @@
 //! Listings of large directories are kept while the directory has not changed.
 //!
-//! A listing that has read a whole directory in order leaves its names here, with the directory's times as they were known before it began.
-//! The next listing asks only for these times. If they are the same, no name has changed, and it lists what was kept. Attributes of the
-//! entries are not kept: a program that wants them continues with pages from the cluster.
+//! A listing that has read a whole directory in order leaves its names here, with the directory's times as
+//! they were known before it began. The next listing asks only for these times. If they are the same, no name
+//! has changed, and it lists what was kept. Attributes of the entries are not kept: a program that wants them
+//! continues with pages from the cluster.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

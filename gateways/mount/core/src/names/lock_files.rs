@@ -1,7 +1,7 @@
 //! Lock files, which several hosts make, empty and remove many times a second.
 //!
-//! The kernel repeats an open only once after ESTALE ([`super::open`]), and such a name may have changed again by then. An empty file
-//! has no contents that could be outdated, so its second open is not refused.
+//! The kernel repeats an open only once after ESTALE ([`super::open`]), and such a name may have changed
+//! again by then. An empty file has no contents that could be outdated, so its second open is not refused.
 
 use super::{Decision, Names, Next, Outcome};
 use crate::attributes::View;
@@ -28,7 +28,8 @@ impl Names {
         Some(self.open_empty(id, &place, how))
     }
 
-    /// Opens an empty file for writing, as if the open had come right after the look-up that found it at `place`.
+    /// Opens an empty file for writing, as if the open had come right after the look-up that found it at
+    /// `place`.
     fn open_empty(&mut self, id: NodeId, place: &NameInDir, how: Opening) -> Decision {
         let handle = self.next_handle();
         self.begin_open(id, handle, true);
@@ -40,7 +41,8 @@ impl Names {
         Ok(Next::Ask(Call::Write { file, handle, how, is_new: false }))
     }
 
-    /// Another host was faster to make a file. The first time, the kernel looks again, and sees whether this file may be opened.
+    /// Another host was faster to make a file. The first time, the kernel looks again, and sees whether this
+    /// file may be opened.
     pub(super) fn create_existing(&mut self, place: &NameInDir, thread: u32) -> Decision {
         if self.refused_at(thread).is_none() {
             return Err(Errno::STALE);

@@ -1,7 +1,8 @@
 //! What [locks](crate::locks) need of names.
 //!
-//! A lock often protects other files than its own. Opens always ask the cluster, and missing names are never cached. That leaves the
-//! names that the kernel believes, with their attributes: after a grant by the cluster, all of these are looked up again (MT-14).
+//! A lock often protects other files than its own. Opens always ask the cluster, and missing names are never
+//! cached. That leaves the names that the kernel believes, with their attributes: after a grant by the
+//! cluster, all of these are looked up again (MT-14).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -44,7 +45,8 @@ pub struct Doubted {
     pub is_directory: bool,
 }
 
-/// A directory that the kernel has cached under a name, and that the mount must look up in the kernel's place.
+/// A directory that the kernel has cached under a name, and that the mount must look up in the kernel's
+/// place.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BelievedDirectory {
     pub parent: NodeId,
@@ -133,7 +135,8 @@ impl Names {
         }
     }
 
-    /// The identities of the open files that are at a place, or were there until a look-up found something else.
+    /// The identities of the open files that are at a place, or were there until a look-up found something
+    /// else.
     pub fn open_identities(&self, place: &NameInDir) -> BTreeSet<u64> {
         let open = self.open_files().filter_map(|id| self.nodes.get(id));
         open.filter(|node| node.name().or_else(|| node.former_place()) == Some(place))
@@ -141,7 +144,8 @@ impl Names {
             .collect()
     }
 
-    /// The cluster has granted a lock. Returns the names that the kernel believes, and after how long it would ask by itself.
+    /// The cluster has granted a lock. Returns the names that the kernel believes, and after how long it
+    /// would ask by itself.
     pub fn doubt_all(&mut self) -> (Vec<Doubted>, Duration) {
         self.changes += 1;
         self.locked.granted = self.changes;
@@ -161,8 +165,8 @@ impl Names {
         (named.into_iter().filter_map(doubt).collect(), believed)
     }
 
-    /// Notes that the kernel goes on believing a doubted directory, so that the next grant doubts it again. Returns `None` for the
-    /// directories of `.eggs` that the cluster does not have.
+    /// Notes that the kernel goes on believing a doubted directory, so that the next grant doubts it again.
+    /// Returns `None` for the directories of `.eggs` that the cluster does not have.
     pub fn keep_believing(&mut self, doubted: &Doubted) -> Option<BelievedDirectory> {
         let (_, directory) = self.directory(doubted.parent).ok()?;
         let place = NameInDir { directory, name: doubted.name.clone() };
@@ -172,7 +176,8 @@ impl Names {
         Some(BelievedDirectory { parent: doubted.parent, place, node, inode })
     }
 
-    /// Whether this mount has not moved or removed the directory since [`Names::keep_believing`], nor found that another host has.
+    /// Whether this mount has not moved or removed the directory since [`Names::keep_believing`], nor found
+    /// that another host has.
     pub fn is_still_believed(&self, directory: &BelievedDirectory) -> bool {
         self.nodes.at(View::Now, &directory.place) == Some(directory.node)
     }

@@ -174,9 +174,10 @@ impl Names {
             self.nodes.was_at(seen.id, place);
         }
         self.outputs.extend(self.nodes.too_many().into_iter().map(Output::Notice));
-        // A directory has one name, so the kernel moves it by itself. But while it looks a name up for a rename, it cannot take a directory
-        // away from another parent: the rename fails with ESTALE, and the kernel tries it once more. By then the old name must be gone.
-        // This does not help if a program is in the directory: the kernel keeps it under the old parent until a look-up without a rename.
+        // A directory has one name, so the kernel moves it by itself. But while it looks a name up for a
+        // rename, it cannot take a directory away from another parent: the rename fails with ESTALE, and the
+        // kernel tries it once more. By then the old name must be gone. This does not help if a program is in
+        // the directory: the kernel keeps it under the old parent until a look-up without a rename.
         let is_moved_by_kernel = |former: &NameInDir| view != View::Now || former.directory == found_in;
         let former =
             seen.former.filter(|former| !seen.attributes.is_directory() || !is_moved_by_kernel(former));

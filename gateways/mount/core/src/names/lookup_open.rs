@@ -1,12 +1,14 @@
 //! Files that are opened with their look-up.
 //!
-//! When a program opens a file whose name the kernel does not know, the kernel asks what the name leads to, and then to open that. To
-//! the cluster, both are the same question. So when a thread has opened what it looked up last, its next look-up opens the file as well,
-//! which also brings the contents of a small one. The open that follows has its answer then. Where a hold answers, the shell opens nothing.
+//! When a program opens a file whose name the kernel does not know, the kernel asks what the name leads to,
+//! and then to open that. To the cluster, both are the same question. So when a thread has opened what it
+//! looked up last, its next look-up opens the file as well, which also brings the contents of a small one.
+//! The open that follows has its answer then. Where a hold answers, the shell opens nothing.
 //!
-//! An open must find what another host has closed before the program called open(2), and the look-up may have been for a stat(2) long
-//! before. So the kernel is told not to believe such a name: each open(2) then begins with a look-up of its own, and the last one of the
-//! thread is that one. If the kernel was told otherwise since, the open asks.
+//! An open must find what another host has closed before the program called open(2), and the look-up may have
+//! been for a stat(2) long before. So the kernel is told not to believe such a name: each open(2) then begins
+//! with a look-up of its own, and the last one of the thread is that one. If the kernel was told otherwise
+//! since, the open asks.
 
 use std::time::Duration;
 
@@ -86,13 +88,15 @@ impl Names {
         }
     }
 
-    /// The thread opens a file to change it, which asks again. Otherwise each of its later opens of that name would ask twice, too.
+    /// The thread opens a file to change it, which asks again. Otherwise each of its later opens of that name
+    /// would ask twice, too.
     pub(super) fn open_unexpected(&mut self, thread: u32) {
         let open = self.look_ups.get_mut(&thread).and_then(|look_up| look_up.open.take());
         self.outputs.extend(open.map(|(_, handle)| Output::Close(handle)));
     }
 
-    /// The handle under which a file is open already, if it was opened by the look-up with which this open(2) began.
+    /// The handle under which a file is open already, if it was opened by the look-up with which this open(2)
+    /// began.
     pub(super) fn open_expected(&mut self, id: NodeId, thread: u32) -> Option<HandleId> {
         let look_up = self.look_ups.get_mut(&thread).filter(|look_up| look_up.node == Some(id))?;
         look_up.opens = true;

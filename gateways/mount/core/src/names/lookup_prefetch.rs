@@ -1,13 +1,14 @@
 //! Names beside those that programs look up.
 //!
-//! git and make look up every file of a directory by its name. Each look-up costs a request to the cluster, and a page of the directory
-//! costs as much as some ten of them. So after a number of names were found in one directory, the next look-up asks for a page that begins
-//! with its name, and those that follow find their names there. In the worst case, no page is ever of use, and looking up takes twice as
-//! long.
+//! git and make look up every file of a directory by its name. Each look-up costs a request to the cluster,
+//! and a page of the directory costs as much as some ten of them. So after a number of names were found in
+//! one directory, the next look-up asks for a page that begins with its name, and those that follow find
+//! their names there. In the worst case, no page is ever of use, and looking up takes twice as long.
 //!
-//! A page answers for a moment only, because the kernel also looks up a name again when it must be sure: for `O_EXCL`, `mkdir` and the new
-//! name of a rename. While it still believes the name, such a look-up is known to be one, and asks. So does one for a name that the page
-//! does not have: another host may have made it since.
+//! A page answers for a moment only, because the kernel also looks up a name again when it must be sure: for
+//! `O_EXCL`, `mkdir` and the new name of a rename. While it still believes the name, such a look-up is known
+//! to be one, and asks. So does one for a name that the page does not have: another host may have made it
+//! since.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -67,7 +68,8 @@ impl Nearby {
         self.0.iter_mut().find(|directory| directory.inode == inode)
     }
 
-    /// A single look-up has succeeded. Missing names do not count, because a program may be about to make them.
+    /// A single look-up has succeeded. Missing names do not count, because a program may be about to make
+    /// them.
     pub fn have_found(&mut self, inode: InodeId, now: Duration) {
         let known = self.0.iter().position(|directory| directory.inode == inode);
         let mut directory = known.and_then(|at| self.0.remove(at)).unwrap_or_else(|| Directory {
@@ -165,7 +167,8 @@ impl Names {
         is_newest.then_some((found, asked_at, asked))
     }
 
-    /// A page that begins with a name that was looked up. Returns what has the name; `None`: only a look-up can say that.
+    /// A page that begins with a name that was looked up. Returns what has the name; `None`: only a look-up
+    /// can say that.
     pub(super) fn have_nearby(
         &mut self,
         place: &NameInDir,

@@ -21,7 +21,8 @@ impl Names {
         Ok(Next::Ask(Call::Make { place, what, permissions }))
     }
 
-    /// The permissions of what is made in a directory. The kernel has just refreshed the directory's own, to check them.
+    /// The permissions of what is made in a directory. The kernel has just refreshed the directory's own, to
+    /// check them.
     pub(super) fn inherit(&self, parent: NodeId, what: &New, by: Creator) -> Result<NewPermissions, Errno> {
         let Node { attributes, xattrs, .. } = self.nodes.get(parent).ok_or(Errno::STALE)?;
         let parent = acl::Parent { mode: attributes.mode, gid: attributes.gid, xattrs };
@@ -39,12 +40,14 @@ impl Names {
         answer: Outcome,
     ) -> Result<Entry, Errno> {
         let Call::Make { place, what, permissions } = &question.call else { return Err(Errno::IO) };
-        // The directory is gone. Another host may have made one of the same name, which the kernel finds if it looks again.
+        // The directory is gone. Another host may have made one of the same name, which the kernel finds if
+        // it looks again.
         let answer = answer.map_err(stale_if_gone)?;
         let Answer::Made { inode, at, is_exact } = answer else { return Err(Errno::IO) };
         // Once the program that made it was killed, others may have found it and changed its attributes.
         let is_known = is_exact && self.nodes.of_inode(View::Now, inode).is_none();
-        // Then one write has made it and named it in the directory, so the directory has changed at the same instant.
+        // Then one write has made it and named it in the directory, so the directory has changed at the same
+        // instant.
         self.has_changed(parent, place, Some(at).filter(|_| is_exact));
         let found = new_inode(inode, what, permissions.clone(), at);
         let mut entry = self.entry((View::Now, place.clone()), found, self.changes);
@@ -130,8 +133,9 @@ impl Names {
         })
     }
 
-    /// A name was made, removed or renamed in a directory, exactly `at` this instant if that is known. The kernel asks for the
-    /// directory's attributes after each such change. The cluster need not be asked if only their times are new.
+    /// A name was made, removed or renamed in a directory, exactly `at` this instant if that is known. The
+    /// kernel asks for the directory's attributes after each such change. The cluster need not be asked if
+    /// only their times are new.
     pub(super) fn has_changed(&mut self, directory: NodeId, place: &NameInDir, at: Option<Time>) {
         self.changes += 1;
         self.changed_names.note(self.changes, place.clone());

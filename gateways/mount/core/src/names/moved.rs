@@ -1,11 +1,12 @@
 //! Names to which another host has just moved something.
 //!
-//! rename(2) succeeds without a request if the kernel finds the same node under both names. It looks the new name up, but believes what
-//! it knows of the old one. So two hosts that take a job by the same rename would both get it. Therefore a look-up that finds a node
-//! under a new name is refused with ESTALE. The kernel looks both names up again, and the rename gets ENOENT.
+//! rename(2) succeeds without a request if the kernel finds the same node under both names. It looks the new
+//! name up, but believes what it knows of the old one. So two hosts that take a job by the same rename would
+//! both get it. Therefore a look-up that finds a node under a new name is refused with ESTALE. The kernel
+//! looks both names up again, and the rename gets ENOENT.
 //!
-//! Only look-ups of renames are refused, which the shell finds out: mkdir(2) would pass the error on to the program, and open(2) needs
-//! its second try for new versions.
+//! Only look-ups of renames are refused, which the shell finds out: mkdir(2) would pass the error on to the
+//! program, and open(2) needs its second try for new versions.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -30,7 +31,8 @@ pub(super) struct Moved {
 }
 
 impl Moved {
-    /// The rename of this thread has got past its look-ups, or has met a missing name, which is the last one that it looks up.
+    /// The rename of this thread has got past its look-ups, or has met a missing name, which is the last one
+    /// that it looks up.
     pub fn have_passed(&mut self, thread: u32) {
         self.refused.remove(&thread);
     }

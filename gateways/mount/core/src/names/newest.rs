@@ -1,8 +1,9 @@
 //! Which version of a file gets a change of attributes.
 //!
-//! The kernel names a node, and another host may have saved the file since that was looked up. So a change first asks what the name leads
-//! to, as an open does. A newer version gets the change. If the name has another file or none, ESTALE makes the kernel look the path up
-//! again. That is impossible while the file is open, because the request may be that of fchmod(2).
+//! The kernel names a node, and another host may have saved the file since that was looked up. So a change
+//! first asks what the name leads to, as an open does. A newer version gets the change. If the name has
+//! another file or none, ESTALE makes the kernel look the path up again. That is impossible while the file is
+//! open, because the request may be that of fchmod(2).
 
 use super::{Decision, Names, Next, Outcome};
 use crate::attributes::View;
@@ -11,7 +12,8 @@ use crate::numbers::NodeId;
 use crate::request::{Answer, Call, NameInDir, Question, Request};
 
 impl Names {
-    /// Begins a change of attributes. The task of a file that is open for writing finds the version by itself.
+    /// Begins a change of attributes. The task of a file that is open for writing finds the version by
+    /// itself.
     pub(super) fn change(&mut self, id: NodeId, request: &Request) -> Decision {
         let next = self.change_of(id, request)?;
         let node = self.nodes.get(id).filter(|node| node.attributes.is_file() && node.written.is_none());
@@ -77,7 +79,8 @@ impl Names {
             }
             _ if node.handles > 0 || is_second => self.change_of(id, &question.request),
             found => {
-                // The second try must succeed, also if it comes through /proc/PID/fd or the name changes again.
+                // The second try must succeed, also if it comes through /proc/PID/fd or the name changes
+                // again.
                 self.refused_change = found.map(|_| place.clone());
                 self.nodes.put(id, None);
                 Err(Errno::STALE)

@@ -12,7 +12,8 @@ use crate::attributes::{Attributes, InodeInfo, View, Xattrs};
 use crate::numbers::{Incarnation, NodeId, OwnNumbers, number};
 use crate::request::{HandleId, NameInDir, Notice, Writable};
 
-/// Nodes beyond this number are given back by the kernel, some with each new one. Each takes about 400 bytes here, and more there.
+/// Nodes beyond this number are given back by the kernel, some with each new one. Each takes about 400 bytes
+/// here, and more there.
 const NODES_MAX: usize = 1_000_000;
 /// Nodes that are looked at for each new one, when there are too many.
 const LOOKED_AT: usize = 4;
@@ -34,9 +35,11 @@ pub(super) struct Node {
     pub changed: u64,
     /// Where it was found. `None`: no name leads to it, as far as is known here.
     pub place: Option<NameInDir>,
-    /// While it has no place: where it was seen last. The cluster can tell from this what has become of the file.
+    /// While it has no place: where it was seen last. The cluster can tell from this what has become of the
+    /// file.
     pub last_place: Option<Box<NameInDir>>,
-    /// Of a file with hard links, whose place is in its anchor: the names by which it was found while it is open, the latest last.
+    /// Of a file with hard links, whose place is in its anchor: the names by which it was found while it is
+    /// open, the latest last.
     links: Vec<NameInDir>,
     /// The changes that had been made when the cluster was asked how many names it has.
     counted: u64,
@@ -80,7 +83,8 @@ impl Node {
         self.written.is_some() && self.is_same_file(other)
     }
 
-    /// Whether a version that the cluster has told of may be older than what programs of this host have written since it was asked.
+    /// Whether a version that the cluster has told of may be older than what programs of this host have
+    /// written since it was asked.
     fn is_newer_than(&self, other: &Attributes, asked: u64) -> bool {
         (self.written.is_some() || (self.changed > asked && !self.is_superseded()))
             && self.is_same_file(other)
@@ -268,8 +272,8 @@ impl Nodes {
         self.nodes.insert(id, node);
     }
 
-    /// The node of what was found, with one more look-up. `place`: where, unless it may be somewhere else by now. `asked`: the changes
-    /// that had been made when the cluster was asked.
+    /// The node of what was found, with one more look-up. `place`: where, unless it may be somewhere else by
+    /// now. `asked`: the changes that had been made when the cluster was asked.
     pub fn found(
         &mut self,
         view: View,
@@ -365,7 +369,8 @@ impl Nodes {
         }
     }
 
-    /// Takes in how a file is now that is open for writing, or has moved on while open. `change`: the number of this change.
+    /// Takes in how a file is now that is open for writing, or has moved on while open. `change`: the number
+    /// of this change.
     pub fn written(&mut self, id: NodeId, found: InodeInfo, change: u64) {
         let Some(node) = self.nodes.get_mut(&id) else { return };
         let view = node.view;
@@ -548,7 +553,8 @@ impl Nodes {
         }
     }
 
-    /// Some files that the kernel should let go of, if it has too many. Directories stay: one that is in use would lose its name.
+    /// Some files that the kernel should let go of, if it has too many. Directories stay: one that is in use
+    /// would lose its name.
     pub fn too_many(&mut self) -> Vec<Notice> {
         if self.nodes.len() <= self.count_max {
             return Vec::new();
@@ -579,7 +585,8 @@ impl Nodes {
         Some(names)
     }
 
-    /// The path of a node below the mountpoint, for people. `…` stands for directories whose names are not known.
+    /// The path of a node below the mountpoint, for people. `…` stands for directories whose names are not
+    /// known.
     pub fn path(&self, id: NodeId) -> String {
         let mut names = Vec::new();
         let mut here = self.nodes.get(&id);

@@ -1,11 +1,12 @@
 //! Opening files, and closing them.
 //!
-//! Every open asks the cluster what the name leads to now, since another host may have closed a new version a moment ago. The kernel
-//! has already decided on a node, though, and believes to know its size. So an open that meets a new version is refused with ESTALE.
-//! Then the kernel looks the path up once more, learns of the new size, and opens what it gets: the same node if that can stand for the
-//! new version, or another one, because a program still reads the version before, or because the name has another file. It does so
-//! only once. So that this second open succeeds even while the file is saved over again and again, the same thread may take the version
-//! which that look-up found.
+//! Every open asks the cluster what the name leads to now, since another host may have closed a new version a
+//! moment ago. The kernel has already decided on a node, though, and believes to know its size. So an open
+//! that meets a new version is refused with ESTALE. Then the kernel looks the path up once more, learns of
+//! the new size, and opens what it gets: the same node if that can stand for the new version, or another one,
+//! because a program still reads the version before, or because the name has another file. It does so only
+//! once. So that this second open succeeds even while the file is saved over again and again, the same thread
+//! may take the version which that look-up found.
 
 use std::time::Duration;
 
@@ -17,8 +18,8 @@ use crate::errno::Errno;
 use crate::numbers::NodeId;
 use crate::request::{Answer, Call, HandleId, NameInDir, Opened, Opening, Output, Question, Reply, Request};
 
-/// How soon after the first open the second one must come. The kernel sends it at once, but a busy machine takes its time. Later it is
-/// one of its own, and must get the newest version.
+/// How soon after the first open the second one must come. The kernel sends it at once, but a busy machine
+/// takes its time. Later it is one of its own, and must get the newest version.
 const TRIES_AGAIN_FOR: Duration = Duration::from_secs(10);
 /// Of more threads that were refused, the others are not remembered: they may be refused once more.
 const REFUSED_MAX: usize = 1024;
@@ -45,8 +46,9 @@ impl Names {
         Ok(Next::Reply(Reply::Opened(self.opened(id, handle, false))))
     }
 
-    /// The kernel may have come to a file by a name that its writer has lost, and what is written to it would not be stored. ESTALE makes
-    /// the kernel look again. If it comes back to this file, the program has opened /proc/PID/fd/N.
+    /// The kernel may have come to a file by a name that its writer has lost, and what is written to it would
+    /// not be stored. ESTALE makes the kernel look again. If it comes back to this file, the program has
+    /// opened /proc/PID/fd/N.
     pub(super) fn refuse_lost_name(&mut self, id: NodeId, thread: u32) -> Result<(), Errno> {
         let Some(node) = self.nodes.get(id) else { return Ok(()) };
         // The kernel counts from when it gets a reply.
@@ -85,7 +87,8 @@ impl Names {
         self.open_newest(id, how, question, answer)
     }
 
-    /// Opens a node that stands for what its name leads to, and goes on with the open or truncation that has asked for it.
+    /// Opens a node that stands for what its name leads to, and goes on with the open or truncation that has
+    /// asked for it.
     fn open_for(&mut self, request: &Request, id: NodeId, handle: HandleId, how: Opening) -> Decision {
         self.begin_open(id, handle, how.changes());
         if !how.changes() {
@@ -151,7 +154,8 @@ impl Names {
         let must_look = place.is_some() && (node.place.is_none() || node.has_news);
         if (!is_same && !is_older) || must_look {
             if let Some(node) = self.nodes.get_mut(id) {
-                // The kernel looks again if it can. A program that opens /proc/PID/fd/N has no path to look up.
+                // The kernel looks again if it can. A program that opens /proc/PID/fd/N has no path to look
+                // up.
                 node.has_news = false;
             }
             return self.does_not_fit(id, place.as_ref(), handle, how);
@@ -191,7 +195,8 @@ impl Names {
         Opened { handle, keep_pages, flushes: flushes || self.locked.is_on }
     }
 
-    /// The name leads to something that the node cannot stand for, to nothing, or to a file whose size the kernel does not know.
+    /// The name leads to something that the node cannot stand for, to nothing, or to a file whose size the
+    /// kernel does not know.
     fn does_not_fit(
         &mut self,
         id: NodeId,
@@ -215,7 +220,8 @@ impl Names {
             }
             // It was renamed here meanwhile.
             Some(place) => Some(place),
-            // It was removed while it was opened, as if the open had come first. What is written to it would be lost.
+            // It was removed while it was opened, as if the open had come first. What is written to it would
+            // be lost.
             None if how.changes() => return Err(Errno::STALE),
             None => None,
         };

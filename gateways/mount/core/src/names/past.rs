@@ -1,8 +1,9 @@
 //! Which instant a name in `.eggs/at` or `.eggs/snapshots` leads to.
 //!
-//! `10min` is ten minutes ago for each program that asks, so the kernel must not believe these names. But `cp -r` looks the name up
-//! for every file, and needs one tree: it refuses a file whose number changes between stat(2) and open(2), and it must not slide
-//! into the accident that it is undoing. So a thread keeps its instant while it goes on reading there.
+//! `10min` is ten minutes ago for each program that asks, so the kernel must not believe these names. But
+//! `cp -r` looks the name up for every file, and needs one tree: it refuses a file whose number changes
+//! between stat(2) and open(2), and it must not slide into the accident that it is undoing. So a thread keeps
+//! its instant while it goes on reading there.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -86,7 +87,8 @@ impl Names {
         }
     }
 
-    /// The instant that a node shows, and the way to it from the top of that view. The top has no name. `None`: it is not of the past.
+    /// The instant that a node shows, and the way to it from the top of that view. The top has no name.
+    /// `None`: it is not of the past.
     pub fn way_in_past(&self, id: NodeId) -> Option<(Time, Vec<(Bytes, InodeId)>)> {
         let node = self.nodes.get(id)?;
         let View::At(at) = node.view else { return None };

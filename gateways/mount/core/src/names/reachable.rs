@@ -1,18 +1,20 @@
 //! Whether paths still lead to the directories that the kernel has (MT-20).
 //!
-//! The kernel keeps a directory after another host has replaced it, and `eggsctl publish` then empties it. A name that is missing
-//! there, or a listing of it, says nothing about the path that a program means. `publish` waits before it removes anything, so a
-//! directory that was seen at its path is trusted for a shorter time than that, and so are the directories that are found in it. An
-//! answer that comes later is held back until the cluster has said where the path leads now:
+//! The kernel keeps a directory after another host has replaced it, and `eggsctl publish` then empties it. A
+//! name that is missing there, or a listing of it, says nothing about the path that a program means.
+//! `publish` waits before it removes anything, so a directory that was seen at its path is trusted for a
+//! shorter time than that, and so are the directories that are found in it. An answer that comes later is
+//! held back until the cluster has said where the path leads now:
 //!
 //! - To the same directory, or the directory was only moved: the answer is right.
-//! - The directory is being removed: the request is refused with ESTALE, and the kernel looks the program's path up again. A program
-//!   that has no path, because this is its working directory, gets the error. One that has just opened the directory gets the names
-//!   that it had then.
+//! - The directory is being removed: the request is refused with ESTALE, and the kernel looks the program's
+//!   path up again. A program that has no path, because this is its working directory, gets the error. One
+//!   that has just opened the directory gets the names that it had then.
 //!
 //! The name that `publish` gives the old tree while it removes it is no path in this sense.
 //!
-//! The kernel never looks the root of the mount up, so that node moves on to the directory that has the mounted path now.
+//! The kernel never looks the root of the mount up, so that node moves on to the directory that has the
+//! mounted path now.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,10 +30,11 @@ use crate::errno::Errno;
 use crate::numbers::NodeId;
 use crate::request::{Answer, Call, Held, Question, Reply, Request};
 
-/// How long a directory is trusted after it was seen at its path. `publish` waits for longer than this and the second for which the
-/// kernel believes a name, so that no path leads into the old tree when it returns.
+/// How long a directory is trusted after it was seen at its path. `publish` waits for longer than this and
+/// the second for which the kernel believes a name, so that no path leads into the old tree when it returns.
 pub const TRUSTED_FOR: Duration = Duration::from_millis(450);
-/// The most directories that are remembered. When there are more, most of them are old, and all are forgotten.
+/// The most directories that are remembered. When there are more, most of them are old, and all are
+/// forgotten.
 const DIRECTORIES_MAX: usize = 16_384;
 
 /// When directories were last seen at their paths.
@@ -84,7 +87,8 @@ fn directory_of(call: &Call) -> Option<InodeId> {
 }
 
 impl Names {
-    /// Asks first where the path leads, if a request is about the root or opens a directory, and that is not trusted any more.
+    /// Asks first where the path leads, if a request is about the root or opens a directory, and that is not
+    /// trusted any more.
     pub(super) fn check_before(&self, request: &Request) -> Option<Call> {
         let id = match request {
             Request::Rename { to: (NodeId::ROOT, _), .. } => NodeId::ROOT,
@@ -149,7 +153,8 @@ impl Names {
         Call::CheckPath { names, directory }
     }
 
-    /// The cluster has said where a path leads. The request begins, or goes on with the answer that was held back.
+    /// The cluster has said where a path leads. The request begins, or goes on with the answer that was held
+    /// back.
     pub(super) fn have_checked(&mut self, question: &Question, answer: Outcome) -> Decision {
         let request = &question.request;
         let directory = match (answer, &question.call) {
@@ -176,7 +181,8 @@ impl Names {
                 self.trust(&held.question, held.answer.clone())
             }
             held => {
-                // The root has moved on, if an answer was held back. A page that was asked for in the former one never arrives.
+                // The root has moved on, if an answer was held back. A page that was asked for in the former
+                // one never arrives.
                 let former = held.as_ref().and_then(|held| directory_of(&held.question.call));
                 former.into_iter().for_each(|former| self.nearby.forget(former));
                 self.begin(request)
@@ -184,7 +190,8 @@ impl Names {
         }
     }
 
-    /// The mounted path leads to no directory. The mountpoint can still be looked at, to unmount it, and so can the past.
+    /// The mounted path leads to no directory. The mountpoint can still be looked at, to unmount it, and so
+    /// can the past.
     fn without_root(&mut self, request: &Request) -> Decision {
         self.reachable.0.clear();
         match request {

@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 use crate::request::NameInDir;
 
-/// Of more changes, the last ones are remembered. Every name counts as changed for what was asked before them.
+/// Of more changes, the last ones are remembered. Every name counts as changed for what was asked before
+/// them.
 const CHANGES_MAX: usize = 4096;
 
 #[derive(Debug, Default)]

@@ -1,8 +1,9 @@
 //! Small files that are fetched before a program opens them.
 //!
-//! `grep -r` and `tar c` read files in the order of their listing, and `cp -r` in the order of their numbers. Each file would wait for
-//! a shard and then for a disk. So listings leave the versions of their small files here. Once a few of them were read in either order,
-//! the next ones are fetched together. A listing may be outdated: then a version is fetched in vain, since an open still asks for the newest.
+//! `grep -r` and `tar c` read files in the order of their listing, and `cp -r` in the order of their numbers.
+//! Each file would wait for a shard and then for a disk. So listings leave the versions of their small files
+//! here. Once a few of them were read in either order, the next ones are fetched together. A listing may be
+//! outdated: then a version is fetched in vain, since an open still asks for the newest.
 
 use eggs_proto::InodeId;
 
@@ -32,7 +33,8 @@ const DIRECTORY_BYTES: usize = 256;
 #[derive(Debug)]
 pub(super) struct SmallFiles {
     directories: Kept<InodeId, Directory>,
-    /// The runs of the directory that was read last, by name and by number. The next directory continues them.
+    /// The runs of the directory that was read last, by name and by number. The next directory continues
+    /// them.
     lengths: [usize; 2],
 }
 
@@ -89,7 +91,8 @@ impl Run {
         self.last = Some(position);
     }
 
-    /// The files to fetch. `rest` begins with the one that is being read. A batch begins when half of those ahead are used up.
+    /// The files to fetch. `rest` begins with the one that is being read. A batch begins when half of those
+    /// ahead are used up.
     fn ahead(&mut self, rest: impl Iterator<Item = File>) -> Vec<File> {
         let Some(position) = self.last.filter(|_| self.length >= RUN_MIN) else { return Vec::new() };
         let mut bytes = 0;
@@ -150,8 +153,8 @@ impl SmallFiles {
 }
 
 impl Names {
-    /// A program begins to read a file, and the kernel has no pages of it. Returns the versions of at most `size_max` bytes that should be
-    /// fetched now. The file itself may be among them.
+    /// A program begins to read a file, and the kernel has no pages of it. Returns the versions of at most
+    /// `size_max` bytes that should be fetched now. The file itself may be among them.
     pub fn read_ahead_from(&mut self, id: NodeId, size_max: u64) -> Vec<InodeId> {
         let node = self.nodes.get(id).filter(|node| node.view != View::Dead);
         let read = node.and_then(|node| Some((node.name()?.directory, File::of(&node.attributes)?)));

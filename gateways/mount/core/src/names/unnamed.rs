@@ -1,7 +1,8 @@
 //! Files that are made without a name (`O_TMPFILE`).
 //!
-//! Such a file is a node without a place, like an open file whose name was removed. The cluster knows nothing of it, so its identity is a
-//! number that this mount has taken. linkat(2) is its first publication: other hosts see all of it or nothing.
+//! Such a file is a node without a place, like an open file whose name was removed. The cluster knows nothing
+//! of it, so its identity is a number that this mount has taken. linkat(2) is its first publication: other
+//! hosts see all of it or nothing.
 
 use bytes::Bytes;
 

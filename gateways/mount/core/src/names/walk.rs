@@ -1,8 +1,9 @@
 //! Directories that are listed before a program enters them.
 //!
-//! `find` and `du` list one small directory after another, and would wait for the cluster each time. So once a few directories in a row
-//! were found in the listings before, a request also brings those that come next. Each of them answers one listing, for a moment, and
-//! only until something is changed through this mount. A listing that is not part of the walk ends it, and asks the cluster.
+//! `find` and `du` list one small directory after another, and would wait for the cluster each time. So once
+//! a few directories in a row were found in the listings before, a request also brings those that come next.
+//! Each of them answers one listing, for a moment, and only until something is changed through this mount. A
+//! listing that is not part of the walk ends it, and asks the cluster.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,8 +21,9 @@ const ANSWERS_FOR: Duration = Duration::from_millis(200);
 const NEXT_MAX: usize = 32;
 /// Directories that were found and not entered yet. The oldest are forgotten.
 const FOUND_MAX: usize = 16_384;
-/// A listing earns one point. A page that is listed ahead costs this many, and earns twice as many if it is used. So a walk that does not
-/// go where it was expected (`find -maxdepth`) lists a quarter more directories at most, and unused pages are few.
+/// A listing earns one point. A page that is listed ahead costs this many, and earns twice as many if it is
+/// used. So a walk that does not go where it was expected (`find -maxdepth`) lists a quarter more directories
+/// at most, and unused pages are few.
 const PAGE_POINTS: isize = 4;
 const POINTS_MAX: isize = 64 * PAGE_POINTS;
 

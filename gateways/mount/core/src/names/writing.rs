@@ -112,7 +112,8 @@ impl Names {
         }
     }
 
-    /// Those of `files` whose writers have all closed them, while the last changes are not yet published. Readers make no difference.
+    /// Those of `files` whose writers have all closed them, while the last changes are not yet published.
+    /// Readers make no difference.
     pub fn being_stored(&self, files: Vec<NodeId>) -> BTreeSet<NodeId> {
         let mut files: BTreeMap<NodeId, u64> =
             files.into_iter().filter_map(|id| Some((id, self.nodes.get(id)?.handles))).collect();

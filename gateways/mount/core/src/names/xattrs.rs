@@ -1,4 +1,5 @@
-//! Extended attributes. They come with all others, and `ls -l` asks for them right after these: no call is made for them then.
+//! Extended attributes. They come with all others, and `ls -l` asks for them right after these: no call is
+//! made for them then.
 
 use std::time::Duration;
 

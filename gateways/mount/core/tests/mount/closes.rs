@@ -117,7 +117,8 @@ fn what_no_program_waits_for_does_not_replace_newer_contents_after_an_outage() {
 fn a_program_whose_close_has_failed_can_save_the_file_again() {
     let mut core = closed(false);
     quietly(&mut core, Event::GaveUp { request: CLOSE });
-    // Another descriptor is left. What was written stays, and the next close is newer than what the other mount has saved.
+    // Another descriptor is left. What was written stays, and the next close is newer than what the other
+    // mount has saved.
     quietly(&mut core, changed(true));
     assert!(publishes(&close(&mut core, RequestId(3), Closer::DONE)));
     assert!(publishes(&core.step(changed(true))));
@@ -266,7 +267,8 @@ fn a_file_without_a_name_is_published_only_when_it_gets_one_that_is_free() {
 const ROUND_ENDS: Event = Event::LogsDue { since: Duration::ZERO, shares: true };
 const LINE: &[u8] = b"epoch 1: loss 0.5\n";
 
-/// Makes the writes of each round at the end of the file. Returns a `+` for each round that ends with a publication, otherwise a `-`.
+/// Makes the writes of each round at the end of the file. Returns a `+` for each round that ends with a
+/// publication, otherwise a `-`.
 fn shown(core: &mut FileCore, rounds: &[&[&[u8]]]) -> String {
     let mut shown = String::new();
     for (writes, number) in rounds.iter().zip(2..) {

@@ -1,7 +1,8 @@
-//! Drives [`FileCore`] with random schedules of programs, publications and other mounts, against a model that knows every change.
+//! Drives [`FileCore`] with random schedules of programs, publications and other mounts, against a model that
+//! knows every change.
 //!
-//! The model replays changes, one after the other, on the contents of a version. The core has patches instead. Both must come to the
-//! same contents, in what programs read and in what is published.
+//! The model replays changes, one after the other, on the contents of a version. The core has patches
+//! instead. Both must come to the same contents, in what programs read and in what is published.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! The locks of one mount, against a plain table of bytes and in scripted cases. The simulation runs several against real shards.
+//! The locks of one mount, against a plain table of bytes and in scripted cases. The simulation runs several
+//! against real shards.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -18,7 +18,8 @@ const READS_MAX: usize = 64;
 #[derive(Debug)]
 pub(super) struct Disk {
     pub directory: PathBuf,
-    /// A write may take half of this, and a read all of it. The disk gets no writes for this time after a failure.
+    /// A write may take half of this, and a read all of it. The disk gets no writes for this time after a
+    /// failure.
     grace: Duration,
     failed_at: Mutex<Option<Instant>>,
     /// Calls that were given up. Each has a thread, so no write begins before they have ended.
@@ -70,7 +71,8 @@ impl Disk {
         ended.map_err(io::Error::other)?
     }
 
-    /// After a failure, syncs a new file before the disk gets data again. The page cache takes writes for a dead disk, too.
+    /// After a failure, syncs a new file before the disk gets data again. The page cache takes writes for a
+    /// dead disk, too.
     pub fn check_recovery(&self, create: impl FnOnce() -> io::Result<File>) -> io::Result<()> {
         let Some(failed_at) = *self.failed_at.lock() else { return Ok(()) };
         let mut probe = create()?;
@@ -92,9 +94,11 @@ impl Disk {
     }
 }
 
-/// Whether the kernel has failed to write pages of the file since the last call. It may then drop them, and return zeros or older bytes.
+/// Whether the kernel has failed to write pages of the file since the last call. It may then drop them, and
+/// return zeros or older bytes.
 pub(super) fn has_lost_pages(file: &File) -> bool {
-    // SAFETY: the call takes no pointers. The range lies behind every page, so it writes nothing and waits for nothing.
+    // SAFETY: the call takes no pointers. The range lies behind every page, so it writes nothing and waits
+    // for nothing.
     let result = unsafe {
         libc::sync_file_range(file.as_raw_fd(), i64::MAX - 1, 1, libc::SYNC_FILE_RANGE_WAIT_BEFORE)
     };

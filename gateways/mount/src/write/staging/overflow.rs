@@ -1,4 +1,5 @@
-//! The bytes of a stage that its disk did not take. Writes are appended to a chunk in memory, and full chunks are parked in the cluster.
+//! The bytes of a stage that its disk did not take. Writes are appended to a chunk in memory, and full chunks
+//! are parked in the cluster.
 
 use std::io;
 use std::ops::Range;
@@ -15,8 +16,8 @@ use crate::backend::errors::Failure;
 use crate::write::recent::RecentChunks;
 use crate::write::sources::StoredVersion;
 
-/// While all chunks in memory have at most the first number of bytes, one may have the second (MT-12). So a few files stay in memory until
-/// they are closed or streamed, and idle files leave room for others.
+/// While all chunks in memory have at most the first number of bytes, one may have the second (MT-12). So a
+/// few files stay in memory until they are closed or streamed, and idle files leave room for others.
 const CHUNK_BYTES_MAX: [(u64, u64); 3] = [(32 << 20, 20 << 20), (48 << 20, 2 << 20), (64 << 20, 128 << 10)];
 /// A parked chunk counts at least this much of the staging size, which bounds their number.
 const PARKED_BYTES_MIN: u64 = 128 << 10;

@@ -1,4 +1,5 @@
-//! Changes of the attributes. They go to the cluster at once, but those of a new file come with its first version.
+//! Changes of the attributes. They go to the cluster at once, but those of a new file come with its first
+//! version.
 
 use bytes::Bytes;
 use eggs_client::{AttributeChanges, ClientError};
@@ -24,8 +25,8 @@ impl Task {
         }
         let SetAttributes { changes, with, without } = *set;
         let xattrs = self.changed_xattrs(&changes);
-        // Attributes of a new file come with its first contents: tar sets three for each file. What the cluster would refuse then is
-        // refused now.
+        // Attributes of a new file come with its first contents: tar sets three for each file. What the
+        // cluster would refuse then is refused now.
         let later = if size_of_xattrs(&xattrs) > XATTR_BYTES_MAX {
             Err(Errno::FBIG)
         } else {
@@ -70,7 +71,8 @@ impl Task {
         reply(answer, Ok(()));
     }
 
-    /// Changes the version that another host has saved since the file was opened, unless one from here will replace it.
+    /// Changes the version that another host has saved since the file was opened, unless one from here will
+    /// replace it.
     async fn set_on_newer(&mut self, changes: &AttributeChanges) -> Result<(), ClientError> {
         if self.core.is_changed() || !self.core.is_named() {
             return Ok(());

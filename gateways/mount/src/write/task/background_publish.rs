@@ -1,7 +1,9 @@
-//! Publications that no close or fsync asks for: those of output that grows, and of mappings that have outlived their descriptors.
+//! Publications that no close or fsync asks for: those of output that grows, and of mappings that have
+//! outlived their descriptors.
 //!
-//! When such a mapping ends, the kernel sends its changed pages and waits for the answers. The release follows only after the program has
-//! gone on. So the answer to the latest page is held back, and if no other page follows, it is given after the publication.
+//! When such a mapping ends, the kernel sends its changed pages and waits for the answers. The release
+//! follows only after the program has gone on. So the answer to the latest page is held back, and if no other
+//! page follows, it is given after the publication.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +18,8 @@ use crate::write::file::Write;
 
 /// The kernel has sent all changed pages if none comes for this long.
 const PAGES_PAUSE: Duration = Duration::from_millis(5);
-/// The kernel also sends pages while a mapping lasts. Without sharing, only a file up to this size is worth a copy each time.
+/// The kernel also sends pages while a mapping lasts. Without sharing, only a file up to this size is worth a
+/// copy each time.
 const MAPPED_COPY_MAX: u64 = 4 << 20;
 
 /// Ends with whether versions of the file share their contents.

@@ -105,7 +105,8 @@ impl Task {
             Command::LockLost { answer } => {
                 self.step(Event::LockLost).await;
                 match self.publication {
-                    // It may not have taken its fence yet, so the lease must stay known until it has ended (LE-2).
+                    // It may not have taken its fence yet, so the lease must stay known until it has ended
+                    // (LE-2).
                     Some(_) => self.later.push(Command::LockLost { answer }),
                     None => reply(answer, Ok(())),
                 }

@@ -1,8 +1,9 @@
 //! Changes of the contents: where the bytes go, and what a write waits for.
 //!
-//! New contents of a long file go to the cluster at once, through a stream. A few files may do that at a time, since each takes much
-//! memory. Others are kept on the disk of this host, until half of the room for that is used: the rest is for files that cannot be
-//! streamed. Then they wait for a stream, and so does whatever else is written in order, on top of a version that may have to be copied for it.
+//! New contents of a long file go to the cluster at once, through a stream. A few files may do that at a
+//! time, since each takes much memory. Others are kept on the disk of this host, until half of the room for
+//! that is used: the rest is for files that cannot be streamed. Then they wait for a stream, and so does
+//! whatever else is written in order, on top of a version that may have to be copied for it.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -33,7 +34,8 @@ pub(super) struct Blocked {
     writes: Vec<Write>,
     /// There is one while writes wait.
     stream: Option<NextStream>,
-    /// Waiting was in vain. Perhaps one program writes several files in turn, and goes on with the others only after this one.
+    /// Waiting was in vain. Perhaps one program writes several files in turn, and goes on with the others
+    /// only after this one.
     was_in_vain: bool,
 }
 
@@ -151,7 +153,8 @@ impl Task {
             }
             Target::Stream => self.extend_stream(to.range.start, data).await?,
         }
-        // Another mount has made the file longer than the kernel knows, and the kernel has put the bytes where it believed its end.
+        // Another mount has made the file longer than the kernel knows, and the kernel has put the bytes
+        // where it believed its end.
         self.must_reread |= to.range.start != offset;
         if kind != WriteKind::Page {
             // The kernel does so itself, but for those that another host has given the file a moment ago.
@@ -169,7 +172,8 @@ impl Task {
         Box::pin(self.upload().park_chunk(&chunk)).await
     }
 
-    /// Where the bytes of a write go. A new stream gets its part of the memory; if there is none, the file stays in its stage.
+    /// Where the bytes of a write go. A new stream gets its part of the memory; if there is none, the file
+    /// stays in its stage.
     async fn place(
         &mut self,
         write: &Write,

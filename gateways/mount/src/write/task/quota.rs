@@ -1,5 +1,5 @@
-//! Refuses a write that would exceed a quota before it is accepted. So the cluster refuses a publication only if other writers have
-//! taken the room since (ADR 0076).
+//! Refuses a write that would exceed a quota before it is accepted. So the cluster refuses a publication only
+//! if other writers have taken the room since (ADR 0076).
 
 use std::time::Duration;
 

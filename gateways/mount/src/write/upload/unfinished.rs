@@ -1,7 +1,8 @@
 //! Keeps written bytes that get no living name (MT-21).
 //!
-//! They are *parked* while the mount needs them: in a version that no directory has. They are *buried* when they will never be published:
-//! among the deleted files of their directory, or of the nearest one on its path that exists.
+//! They are *parked* while the mount needs them: in a version that no directory has. They are *buried* when
+//! they will never be published: among the deleted files of their directory, or of the nearest one on its
+//! path that exists.
 
 use bytes::Bytes;
 use eggs_client::{ClientError, Death};
@@ -21,7 +22,8 @@ const NAMES_MAX: u32 = 100;
 const CHUNK_NAME: &[u8] = b".eggs-staged";
 
 impl Upload {
-    /// Ends a stream as a version that can be read and borrowed from. It waits for the cluster, because there is no other copy.
+    /// Ends a stream as a version that can be read and borrowed from. It waits for the cluster, because there
+    /// is no other copy.
     pub async fn park(&self, stream: &mut Stream) -> Result<StoredVersion, ClientError> {
         let client = &self.shared.client;
         loop {
@@ -68,7 +70,8 @@ impl Upload {
         Ok(())
     }
 
-    /// Puts contents where they can be undeleted, and reports where. `path`: that of the file's directory, with a slash at its end.
+    /// Puts contents where they can be undeleted, and reports where. `path`: that of the file's directory,
+    /// with a slash at its end.
     pub async fn bury_all(mut self, contents: Contents, stream: Option<Stream>, path: String) {
         let place = self.place.clone();
         // People look for it beside the name that they know.
@@ -89,7 +92,8 @@ impl Upload {
         }
     }
 
-    /// A stream is bound to the directory in which it began. If that does not take it, a new file is made of its parked bytes.
+    /// A stream is bound to the directory in which it began. If that does not take it, a new file is made of
+    /// its parked bytes.
     async fn bury_stream(
         &mut self,
         rest: &Contents,
@@ -111,7 +115,8 @@ impl Upload {
         self.bury_nearby(&Contents::Plan(Plan::new(vec![whole])), path).await
     }
 
-    /// Tries the file's directory, then the one that has its `path` now, and then those above. Returns the path for `undelete`.
+    /// Tries the file's directory, then the one that has its `path` now, and then those above. Returns the
+    /// path for `undelete`.
     async fn bury_nearby(&mut self, contents: &Contents, path: &str) -> Result<String, Failure> {
         let mut buried = self.write_and_bury(contents).await.map(|death| path_of(&death, path));
         // Others may enter those directories.

@@ -128,7 +128,8 @@ impl FileReader {
             if Disposition::of(&rest[..header_bytes])?.name == FILE {
                 refuse!(IncorrectNumberOfFilesInPostRequest, "a form has only one file");
             }
-            // Headers are read only once. Otherwise thousands of delimiters before one blank line would cost seconds.
+            // Headers are read only once. Otherwise thousands of delimiters before one blank line would cost
+            // seconds.
             rest = &rest[header_bytes..];
         }
         refuse!(MalformedPOSTRequest, "the form does not end with its boundary")
@@ -167,7 +168,8 @@ fn text(bytes: &[u8]) -> Result<&str> {
     Ok(text)
 }
 
-/// A parameter of a header such as `form-data; name="a"`. Browsers send a quote as `%22`, and a backslash as it is.
+/// A parameter of a header such as `form-data; name="a"`. Browsers send a quote as `%22`, and a backslash as
+/// it is.
 fn parameter<'a>(header: &'a str, wanted: &str) -> Option<&'a str> {
     let mut rest = header;
     loop {

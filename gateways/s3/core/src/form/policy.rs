@@ -9,7 +9,8 @@ use serde_json::Value;
 use super::{Form, IGNORED};
 use crate::refusal::{Result, refuse};
 
-/// The fields that need no condition. A checksum can only restrict an upload, and its signer has not seen the file.
+/// The fields that need no condition. A checksum can only restrict an upload, and its signer has not seen the
+/// file.
 const FREE: [&str; 4] = ["awsaccesskeyid", "policy", "signature", "x-amz-signature"];
 const FREE_PREFIXES: [&str; 2] = [IGNORED, "x-amz-checksum-"];
 
@@ -97,7 +98,8 @@ impl Policy {
         Some(())
     }
 
-    /// Checks that the form meets every condition, and that every field has one (S3-1). A missing field is empty.
+    /// Checks that the form meets every condition, and that every field has one (S3-1). A missing field is
+    /// empty.
     pub fn check(&self, form: &Form, now: SystemTime) -> Result<()> {
         if now >= self.expires_at {
             refuse!(AccessDenied, "the policy of the form has expired");

@@ -1,5 +1,5 @@
-//! Joins pages of several maps by key. The entries of a key are under two names, in the living and the dead map, and in the removed
-//! directories of its path.
+//! Joins pages of several maps by key. The entries of a key are under two names, in the living and the dead
+//! map, and in the removed directories of its path.
 
 use std::collections::BTreeMap;
 

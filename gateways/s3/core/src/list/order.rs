@@ -1,5 +1,5 @@
-//! Puts the delete markers of a list between its versions. `s3s` writes all markers first, but clients such as `mc` take the order of the
-//! elements for that of the versions.
+//! Puts the delete markers of a list between its versions. `s3s` writes all markers first, but clients such
+//! as `mc` take the order of the elements for that of the versions.
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Element {

@@ -1,7 +1,8 @@
 //! Turns the keys that a [`Lister`] finds into one page of their versions.
 //!
-//! A key may have a million versions, and a million names may have none left. So the versions of a key come in pieces, and a page ends
-//! early after [`ROUNDS_MAX`] rounds of reads. Its marker says how far it has come, so it holds also when that version is deleted.
+//! A key may have a million versions, and a million names may have none left. So the versions of a key come
+//! in pieces, and a page ends early after [`ROUNDS_MAX`] rounds of reads. Its marker says how far it has
+//! come, so it holds also when that version is deleted.
 
 use std::collections::VecDeque;
 
@@ -41,7 +42,8 @@ pub struct Marker {
 
 #[derive(Debug)]
 pub enum Step {
-    /// Answer each with [`VersionLister::take`]. They can be read at the same time. A page must not end between the two names of a key.
+    /// Answer each with [`VersionLister::take`]. They can be read at the same time. A page must not end
+    /// between the two names of a key.
     Directories(Vec<Read>),
     /// Answer with [`VersionLister::take_versions`]: about `limit` versions of the marker's key.
     Key {
@@ -148,7 +150,8 @@ impl<V> VersionLister<V> {
         }
     }
 
-    /// Moves the marker to where the reads have come. Returns false if the next page would begin where this one has begun.
+    /// Moves the marker to where the reads have come. Returns false if the next page would begin where this
+    /// one has begun.
     fn stop_early(&mut self, step: &Step) -> bool {
         if let Step::Key { after, .. } = step {
             let has_advanced = *after != self.next;
@@ -160,7 +163,8 @@ impl<V> VersionLister<V> {
             return !self.items.is_empty();
         }
         let passed = passed.clone();
-        // The next page skips a common prefix that its marker has, so this page shows it although it is in doubt.
+        // The next page skips a common prefix that its marker has, so this page shows it although it is in
+        // doubt.
         let doubtful = query.rolled_up(&passed).filter(|prefix| *prefix > query.after.as_str());
         if let Some(prefix) = doubtful.map(str::to_owned) {
             self.add(Item::Prefix(prefix), String::new());

@@ -4,7 +4,8 @@ use eggs_proto::Message;
 
 use super::*;
 
-/// Each of the three files borrows from the one before it. The first is nameless, and borrows from another shard.
+/// Each of the three files borrows from the one before it. The first is nameless, and borrows from another
+/// shard.
 fn sample() -> (Shard, [InodeId; 3]) {
     let mut shard = Shard::at_level(eggs_proto::limits::LEVEL_NEEDS);
     let first = shard.borrow_far("a", far(1));

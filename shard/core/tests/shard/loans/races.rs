@@ -1,5 +1,6 @@
-//! Writers, janitors and fsck on two shards, in any order. Every request about a loan may be lost, come late, or come again at any time.
-//! Files that have a name must keep their contents, and in the end nothing must be left.
+//! Writers, janitors and fsck on two shards, in any order. Every request about a loan may be lost, come late,
+//! or come again at any time. Files that have a name must keep their contents, and in the end nothing must be
+//! left.
 
 use proptest::prelude::*;
 

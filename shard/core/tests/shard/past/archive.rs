@@ -1,4 +1,5 @@
-//! SH-20: snapshots keep attributes however often they change, and the collector leaves no other archived row.
+//! SH-20: snapshots keep attributes however often they change, and the collector leaves no other archived
+//! row.
 
 use eggs_proto::ShardError;
 use eggs_proto::limits::{LEVEL_NEEDS, PAST_ATTRIBUTES_MAX};

@@ -9,8 +9,8 @@ use prost::Message;
 
 use super::*;
 
-/// SH-21: a replica of 0.1.0 drops the fields that it does not know, and so does one that knows them, until the group has the
-/// level.
+/// SH-21: a replica of 0.1.0 drops the fields that it does not know, and so does one that knows them, until
+/// the group has the level.
 #[test]
 fn below_its_level_a_group_does_not_know_new_fields() {
     let mut new = Shard::default();
@@ -98,7 +98,8 @@ fn below_its_level_a_group_does_not_know_new_fields() {
     old.verify();
 }
 
-/// SH-21: a replica of 0.1.0 does not look for the type of a special file in an id. It keeps what it answers, and so does this one.
+/// SH-21: a replica of 0.1.0 does not look for the type of a special file in an id. It keeps what it answers,
+/// and so does this one.
 #[test]
 fn ids_with_the_type_of_a_special_file_are_answered_as_before() {
     let mut shard = Shard::default();

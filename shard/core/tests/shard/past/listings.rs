@@ -78,7 +78,8 @@ fn no_name_is_missed_where_a_page_ends_among_many_versions() {
     }
 }
 
-/// Where names have few versions a listing reads all of them, and where they have many it skips them. Neither changes what it says.
+/// Where names have few versions a listing reads all of them, and where they have many it skips them. Neither
+/// changes what it says.
 #[test]
 fn a_listing_of_the_past_is_right_whatever_names_have_behind_them() {
     const NAMES: u64 = 200;

@@ -1,4 +1,5 @@
-//! HO-10 by construction: a reader takes all holds that it can get before each command is applied, and none of them shows a change.
+//! HO-10 by construction: a reader takes all holds that it can get before each command is applied, and none
+//! of them shows a change.
 
 use std::collections::BTreeMap;
 

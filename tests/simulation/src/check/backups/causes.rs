@@ -1,7 +1,8 @@
 //! Whether a cut has the causes of all its entries (BK-1).
 //!
-//! The driver that ships runs the transactions that are under way to their end, on the tables of the cut. After that the rows must
-//! form a tree, with nothing locked or remembered, and every piece must have its loan.
+//! The driver that ships runs the transactions that are under way to their end, on the tables of the cut.
+//! After that the rows must form a tree, with nothing locked or remembered, and every piece must have its
+//! loan.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,5 @@
-//! The bucket has every byte of the files as of the instant to which a manifest is complete (BK-6), for as long as it keeps that manifest.
+//! The bucket has every byte of the files as of the instant to which a manifest is complete (BK-6), for as
+//! long as it keeps that manifest.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +18,8 @@ use crate::nodes::bucket::Bucket;
 use crate::violation::{Check, Violation};
 use crate::world::World;
 
-/// The files of a manifest that were published by `complete_at`, also deleted ones, and all that lend to them.
+/// The files of a manifest that were published by `complete_at`, also deleted ones, and all that lend to
+/// them.
 pub(super) fn promised(
     ledger: &mut Ledger,
     tables: &Tables,
@@ -25,7 +27,8 @@ pub(super) fn promised(
     complete_at: Time,
 ) -> BTreeSet<InodeId> {
     let rows = file_rows(tables);
-    // Neither alone shows it: names are purged, and a rename sets the time of the last change, which is 0 below level 2.
+    // Neither alone shows it: names are purged, and a rename sets the time of the last change, which is 0
+    // below level 2.
     let named = facts.versions.values().flatten().filter(|version| version.created_at <= complete_at);
     let unchanged =
         rows.iter().filter(|(_, row)| !row.nameless && (1..=complete_at.0).contains(&row.changed_at));
@@ -91,7 +94,8 @@ fn has_objects(bucket: &Bucket, cut: &Cut) -> Result<(), Violation> {
     Ok(())
 }
 
-/// Restripes files that have not changed for hours, and lets a janitor copy them again. The bucket must then be complete to a later instant.
+/// Restripes files that have not changed for hours, and lets a janitor copy them again. The bucket must then
+/// be complete to a later instant.
 pub(crate) fn restripe_old_files(world: &mut World) -> Result<(), Violation> {
     let before = complete_at(world);
     world.run_task(restriping::all_shards)?.map_err(|what| Check::Repair.violated(what))?;

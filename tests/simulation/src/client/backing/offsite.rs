@@ -1,4 +1,5 @@
-//! The round of a bucket that gets the contents of the files, too, as in `janitor/src/backups/{bucket,snapshot}.rs` (BK-6).
+//! The round of a bucket that gets the contents of the files, too, as in
+//! `janitor/src/backups/{bucket,snapshot}.rs` (BK-6).
 
 use std::cell::Cell;
 use std::future::poll_fn;

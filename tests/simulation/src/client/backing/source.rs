@@ -24,7 +24,8 @@ use crate::violation::Check;
 /// The error of a request that has taken too long.
 pub(super) const UNANSWERED: &str = "no leader answers";
 
-/// In percent: requests before which a janitor waits a little, so that the groups are read at different times.
+/// In percent: requests before which a janitor waits a little, so that the groups are read at different
+/// times.
 const HESITATES: u32 = 10;
 /// The same once it has taken the instant of its cut, so that the groups go on meanwhile.
 const HESITATES_AFTER_CUT: u32 = 25;

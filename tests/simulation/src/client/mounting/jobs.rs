@@ -1,4 +1,5 @@
-//! The shell of a simulated mount: its leases, and the jobs of the locks core. Each file has a lease of its own, which is left to expire.
+//! The shell of a simulated mount: its leases, and the jobs of the locks core. Each file has a lease of its
+//! own, which is left to expire.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;

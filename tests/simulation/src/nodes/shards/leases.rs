@@ -1,4 +1,5 @@
-//! What a leader keeps in memory for leases, as in `shard/src/leases.rs`: their timers, and the reads that wait for a change.
+//! What a leader keeps in memory for leases, as in `shard/src/leases.rs`: their timers, and the reads that
+//! wait for a change.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

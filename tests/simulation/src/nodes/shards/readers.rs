@@ -1,4 +1,5 @@
-//! What a leader keeps in memory for shared holds, as in `shard/src/readers.rs`: the core, and the requests that wait for it.
+//! What a leader keeps in memory for shared holds, as in `shard/src/readers.rs`: the core, and the requests
+//! that wait for it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,7 +19,8 @@ use crate::nodes::encode;
 use crate::store::Waiter;
 use crate::violation::Check;
 
-/// A write that comes back later than this counts as a new one: its client was away, and others may have got new holds.
+/// A write that comes back later than this counts as a new one: its client was away, and others may have got
+/// new holds.
 const ATTEMPTS_APART_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Default)]

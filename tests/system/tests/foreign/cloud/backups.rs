@@ -80,7 +80,8 @@ fn restore(cloud: &Cloud, ctl: &Ctl, options: &str) -> Outcome {
     ctl.restore(&[cloud.server.url("flat")], &cloud.path("data"), options)
 }
 
-/// The backups on the disks are not encrypted, so the same search finds names and contents there, but no key either.
+/// The backups on the disks are not encrypted, so the same search finds names and contents there, but no key
+/// either.
 fn assert_bucket_shows_nothing(cloud: &Cloud, up: &Up) {
     let key = (0..32).map(|n| u8::from_str_radix(&KEY[2 * n..2 * n + 2], 16).unwrap()).collect::<Vec<_>>();
     let secret = Secret::load(&up.data().join("secret")).unwrap().to_array();
@@ -100,8 +101,9 @@ fn assert_bucket_shows_nothing(cloud: &Cloud, up: &Up) {
     assert_eq!(found_in(&runs.flatten().collect::<Vec<_>>()), ([true, true, false, false], false, false));
 }
 
-/// A restripe drops the copy that the first backup has made. The next round copies the file again, and two files are written
-/// meanwhile: after the instant to which the bucket is complete, and before the cut. Returns that instant.
+/// A restripe drops the copy that the first backup has made. The next round copies the file again, and two
+/// files are written meanwhile: after the instant to which the bucket is complete, and before the cut.
+/// Returns that instant.
 fn back_up_after_a_restripe(cloud: &Cloud, ctl: &Ctl) -> Time {
     until_all_in("both", ctl, &path("restriped/file"));
     drop(ctl.run(["policy", "set", &path("restriped"), "span=4K:inline,64M:2+2"]).code(0));

@@ -1,5 +1,5 @@
-//! A cluster of 0.3.0 that has a bucket as a disk, and an export, and the backups that later releases made of the same
-//! files. Each archive has the data of its MinIO.
+//! A cluster of 0.3.0 that has a bucket as a disk, and an export, and the backups that later releases made of
+//! the same files. Each archive has the data of its MinIO.
 
 use std::path::Path;
 

@@ -99,7 +99,8 @@ fn a_copy_that_starts_first_only_reads() {
     original.stop();
 }
 
-/// The copy takes itself for the owner, as the image of a machine does, and gives out the id of a block of the original.
+/// The copy takes itself for the owner, as the image of a machine does, and gives out the id of a block of
+/// the original.
 fn a_block_that_both_write_stays(software: Software, size: usize) {
     let cloud = Cloud::start(software);
     make_twins(&cloud, |_| ());

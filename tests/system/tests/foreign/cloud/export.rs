@@ -159,8 +159,8 @@ fn assert_lists_what_it_leaves_out(ctl: &Ctl) {
 
 const FILES: usize = 60;
 
-/// Removes `/a/data` as `rm -r` in a mount does, over the time of many rounds. Returns false if the machine has stalled for so long
-/// that the removal may have seemed to be over.
+/// Removes `/a/data` as `rm -r` in a mount does, over the time of many rounds. Returns false if the machine
+/// has stalled for so long that the removal may have seemed to be over.
 async fn remove_slowly(up: &Up) -> bool {
     let client = up.client().await;
     let mut times = vec![Instant::now()];

@@ -1,4 +1,5 @@
-//! An export and the collector follow a few changes in a large directory, and do not list all of it (SH-28, GC-16).
+//! An export and the collector follow a few changes in a large directory, and do not list all of it (SH-28,
+//! GC-16).
 
 use eggs_client::{Client, ListOptions, Replace, SmallFile};
 use eggs_proto::limits::INDEXED_ENTRIES_MIN;

@@ -234,7 +234,8 @@ fn a_copy_is_tried(site: &mut Site) {
     site.run("rm /exported/bait");
 }
 
-/// The start is refused. If it happens all the same, as on separate hosts, both lines of backups stay for the restore.
+/// The start is refused. If it happens all the same, as on separate hosts, both lines of backups stay for the
+/// restore.
 fn shards_go_back(site: &mut Site) {
     site.stop();
     site.parts("shard").iter().for_each(|shard| copy(shard, &shard.with_extension("image")));

@@ -1,6 +1,8 @@
-//! Restripe and tiering against each need of a version (JA-14). The other destroyers are in `root/access/needs.rs`.
+//! Restripe and tiering against each need of a version (JA-14). The other destroyers are in
+//! `root/access/needs.rs`.
 //!
-//! Each case has the directories `$keeps`, with the default policies, and `$lowers`, whose policies are lowered.
+//! Each case has the directories `$keeps`, with the default policies, and `$lowers`, whose policies are
+//! lowered.
 
 use std::collections::BTreeMap;
 
@@ -81,8 +83,8 @@ fn prepare(ctl: &Ctl, destroyer: Destroyer) -> Vec<Cell> {
     Need::ALL.into_iter().flat_map(cases).enumerate().map(cell).collect()
 }
 
-/// `lower` lowers the policies of `/lowers`, and waits until the destroyer has reported that it has spared these files. Each other
-/// file is left with `lowered_blocks` on the disks.
+/// `lower` lowers the policies of `/lowers`, and waits until the destroyer has reported that it has spared
+/// these files. Each other file is left with `lowered_blocks` on the disks.
 fn check_column(destroyer: Destroyer, lowered_blocks: usize, lower: impl Fn(&Ctl, &BTreeMap<Need, u64>)) {
     let cloud = Cloud::start(Software::Garage);
     let (up, ctl) = cloud.up();

@@ -55,7 +55,8 @@ fn what_s3fs_and_rclone_have_stored_is_imported_as_it_was() {
     up.stop();
 }
 
-/// What a sync says of objects that fail until its time is over. That time is short, so a run in which the machine has stalled is repeated.
+/// What a sync says of objects that fail until its time is over. That time is short, so a run in which the
+/// machine has stalled is repeated.
 fn failures_of_sync(ctl: &Ctl, source: &str, destination: &str) -> String {
     until("a run without a stall", TOO_LONG, || {
         let said = ctl.run(["sync", "--cloud-timeout=4s", source, destination]).code(1).stderr;

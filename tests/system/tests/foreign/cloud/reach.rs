@@ -27,8 +27,9 @@ fn watch_uploads(cloud: &Arc<Cloud>, size: u64) -> Arc<AtomicU64> {
     most
 }
 
-/// Uploads that all share the line seem silent, and are repeated. With this timeout, ten files begin at once, and each that ends makes
-/// room for at most two more. So at most 21 are on the line, however the machine stalls.
+/// Uploads that all share the line seem silent, and are repeated. With this timeout, ten files begin at once,
+/// and each that ends makes room for at most two more. So at most 21 are on the line, however the machine
+/// stalls.
 #[test]
 fn sync_and_export_send_their_bytes_once_over_a_slow_line() {
     const TIMEOUT: &str = "--cloud-timeout=30s";

@@ -1,4 +1,5 @@
-//! What web applications need: CORS, forms, buckets as hosts and public objects. The tests themselves are in `browsers.py`.
+//! What web applications need: CORS, forms, buckets as hosts and public objects. The tests themselves are in
+//! `browsers.py`.
 
 use super::{Cluster, beside, passes};
 

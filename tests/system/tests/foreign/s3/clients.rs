@@ -1,5 +1,5 @@
-//! mc, s3cmd, the AWS CLI, s3fs and the SDK for JavaScript, with their defaults. The tests themselves are in the
-//! scripts that are named here.
+//! mc, s3cmd, the AWS CLI, s3fs and the SDK for JavaScript, with their defaults. The tests themselves are in
+//! the scripts that are named here.
 
 use std::fs;
 

@@ -1,4 +1,5 @@
-//! Objects that the gateways of 0.3.0 and later releases stored, read by `curl` with an access key of that time.
+//! Objects that the gateways of 0.3.0 and later releases stored, read by `curl` with an access key of that
+//! time.
 
 use std::net::SocketAddr;
 use std::path::Path;

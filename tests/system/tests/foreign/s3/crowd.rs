@@ -1,4 +1,5 @@
-//! S3-2 and S3-6: the 16 clients of `crowd.py` use two gateways and check every answer, while gateways are killed.
+//! S3-2 and S3-6: the 16 clients of `crowd.py` use two gateways and check every answer, while gateways are
+//! killed.
 //!
 //! `EGGS_TEST_ROUNDS` is the number of kills.
 
@@ -48,15 +49,17 @@ fn answers_hold_while_gateways_are_killed() {
         gateways[victim] = cluster.gateway(addresses[victim], &[]);
     }
 
-    // The clients now check every object on both gateways, abort the uploads that are left, and remove the bucket.
+    // The clients now check every object on both gateways, abort the uploads that are left, and remove the
+    // bucket.
     assert!(blocks(&cluster.up) > 0);
     clients.signal(Signal::TERM);
     assert!(clients.wait(SUITE_TOO_LONG).success());
     println!("{}", clients.said().lines().last().unwrap());
     cluster.ctl.assert_clean();
 
-    // What a killed gateway was writing expires after an hour, and shards look for that once a minute. After a restart with a later
-    // time, nothing expires for `clock::SETTLING`, so the wait below takes five minutes.
+    // What a killed gateway was writing expires after an hour, and shards look for that once a minute. After
+    // a restart with a later time, nothing expires for `clock::SETTLING`, so the wait below takes five
+    // minutes.
     drop(gateways);
     let Cluster { up, folder, .. } = cluster;
     up.stop();

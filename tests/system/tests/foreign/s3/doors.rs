@@ -1,6 +1,8 @@
-//! A file is the same through every door: a mount, `eggsctl`, S3, the REST API of a cache, and the dashboard (ADR 0059).
+//! A file is the same through every door: a mount, `eggsctl`, S3, the REST API of a cache, and the dashboard
+//! (ADR 0059).
 //!
-//! `doors.py` has the doors, and `properties.py` what they should show. `versions.py` and `copies.py` are the tables.
+//! `doors.py` has the doors, and `properties.py` what they should show. `versions.py` and `copies.py` are the
+//! tables.
 
 use std::path::Path;
 

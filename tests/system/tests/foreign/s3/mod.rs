@@ -1,8 +1,9 @@
-//! The S3 gateway, as other people's programs see it. All of them get an endpoint on loopback, a key, and no other settings.
+//! The S3 gateway, as other people's programs see it. All of them get an endpoint on loopback, a key, and no
+//! other settings.
 //!
-//! `xtask/src/test/needs.rs` lists the programs. `EGGS_TEST_PYTHON` names a Python that has the modules of `requirements.txt`,
-//! `EGGS_TEST_S3FS_PYTHON` one with those of `requirements-s3fs.txt`, and `EGGS_TEST_NODE_MODULES` a directory with those of
-//! `javascript/package.json`.
+//! `xtask/src/test/needs.rs` lists the programs. `EGGS_TEST_PYTHON` names a Python that has the modules of
+//! `requirements.txt`, `EGGS_TEST_S3FS_PYTHON` one with those of `requirements-s3fs.txt`, and
+//! `EGGS_TEST_NODE_MODULES` a directory with those of `javascript/package.json`.
 
 mod beside_minio;
 mod browsers;

@@ -2,7 +2,8 @@
 //!
 //! 1. A version has its key, id, time and bytes, and a restore by times gives each earlier tree.
 //! 2. A locked version is there, with its metadata.
-//! 3. A command has said so if it brought files under `expire` or a link, and lifecycle rules have their prefixes.
+//! 3. A command has said so if it brought files under `expire` or a link, and lifecycle rules have their
+//!    prefixes.
 //! 4. The past shows no file to a user who cannot read it now.
 //! 5. The quota counts what the tree holds, and has refused no rollback or move that fits.
 

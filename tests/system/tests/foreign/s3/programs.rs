@@ -9,7 +9,8 @@ use super::{Cluster, passes};
 
 const MIB: usize = 1 << 20;
 
-/// Files that are empty, inline, mirrored, coded and of several parts, under names that S3 sorts or encodes in its own way.
+/// Files that are empty, inline, mirrored, coded and of several parts, under names that S3 sorts or encodes
+/// in its own way.
 fn make_files(folder: &Path) {
     let names = ["a/empty", "a-b", "a/b/c/deep", "ü +%20&<?#.txt", "a.b/coded", "parts"];
     let large = names.map(str::to_owned).into_iter().zip([0, 1, 4097, 300_000, 2 * MIB, 11 * MIB + 5]);

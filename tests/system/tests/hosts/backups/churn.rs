@@ -1,7 +1,7 @@
 //! A load that knows what each of its clients had made at any instant.
 //!
-//! A client takes one step at a time, on names of its own. So at a cut its files are as after all steps that had ended by then, or as
-//! after the one that was under way.
+//! A client takes one step at a time, on names of its own. So at a cut its files are as after all steps that
+//! had ended by then, or as after the one that was under way.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -15,8 +15,8 @@ use rand::Rng;
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 
-/// Pairs of directories on different shards. The first keeps its history, clients purge that of the second, and the janitor collects
-/// that of the third. Files move within a pair, and are copied to the next one.
+/// Pairs of directories on different shards. The first keeps its history, clients purge that of the second,
+/// and the janitor collects that of the third. Files move within a pair, and are copied to the next one.
 pub const KEPT: [&str; 2] = ["/kept-a", "/kept-b"];
 const PURGED: [&str; 2] = ["/purged-a", "/purged-b"];
 const COLLECTED: [&str; 2] = ["/collected-a", "/collected-b"];

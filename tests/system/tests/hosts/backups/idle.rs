@@ -38,7 +38,8 @@ fn an_idle_cluster_writes_no_backups_and_its_groups_sleep() {
     ctl.run_with(["put", "-", "/f"], &bytes(100_000, 1)).ok();
     ctl.back_up();
 
-    // The janitor's work on that file may cause further rounds. A cluster that never stops making them does not get past this.
+    // The janitor's work on that file may cause further rounds. A cluster that never stops making them does
+    // not get past this.
     let mut last = Traces::default();
     let mut changed_at = Instant::now();
     until("the backups rest", TOO_LONG, || {

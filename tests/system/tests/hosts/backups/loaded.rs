@@ -1,4 +1,5 @@
-//! A cluster is killed under load, loses all metadata and two disks, and comes back as of one instant (BK-1, BK-2, BK-4).
+//! A cluster is killed under load, loses all metadata and two disks, and comes back as of one instant (BK-1,
+//! BK-2, BK-4).
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -23,7 +24,8 @@ fn until_blocks_are_erased(up: &Up) {
     until("blocks are erased", TOO_LONG, || (erased() > before).then_some(()));
 }
 
-/// What the cluster in `data` shows of the trees that keep their history. It first finishes the transactions that a kill has left.
+/// What the cluster in `data` shows of the trees that keep their history. It first finishes the transactions
+/// that a kill has left.
 fn kept_at(runtime: &Runtime, data: &Path, instant: Time) -> BTreeMap<String, Shown> {
     let up = Up::start(data);
     let kept = read_settled(runtime, &up, &KEPT, instant);

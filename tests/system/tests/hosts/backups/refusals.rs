@@ -15,7 +15,8 @@ use rustix::process::Signal;
 
 use super::{copy_disks, cut};
 
-/// A restore changes these in this order: at its beginning, when it takes over the disks, and when it moves the stores to their places.
+/// A restore changes these in this order: at its beginning, when it takes over the disks, and when it moves
+/// the stores to their places.
 const MILESTONES: [&str; 6] =
     ["restoring", "disks/00/identity", "shuckle", "crossdir", "secret", "cluster.toml"];
 /// The last steps of a restore take a few milliseconds each.
@@ -58,7 +59,8 @@ impl Remains {
         assert!(cut(&second) >= not_before, "{second}");
     }
 
-    /// Kills a restore once `is_due`, unless it has ended by then. Returns whether it has left its work unfinished.
+    /// Kills a restore once `is_due`, unless it has ended by then. Returns whether it has left its work
+    /// unfinished.
     fn kill_restore(&self, is_due: impl Fn() -> bool) -> bool {
         let mut restore =
             Process::spawn("restore", &mut self.ctl.restore_command(&self.disks, &self.data, "--yes"));

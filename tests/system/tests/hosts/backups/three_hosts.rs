@@ -1,4 +1,5 @@
-//! A closed cluster of three hosts loses the host of its chosen janitor, and later the metadata and the secret on all hosts.
+//! A closed cluster of three hosts loses the host of its chosen janitor, and later the metadata and the
+//! secret on all hosts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -40,7 +41,8 @@ fn launch(hosts: &mut Hosts, host: usize) {
     hosts.launch(host, JANITORS[host]);
 }
 
-/// Gives the other hosts the secret as `host join` does, and starts them. `host invite` refuses a cluster on the loopback.
+/// Gives the other hosts the secret as `host join` does, and starts them. `host invite` refuses a cluster on
+/// the loopback.
 fn let_others_in(hosts: &mut Hosts) {
     for host in 1..HOSTS {
         fs::copy(hosts.secret(), hosts.secret_of(host)).unwrap();
@@ -85,8 +87,8 @@ fn backups_outlive_the_host_of_the_janitor(hosts: &mut Hosts) {
     });
 }
 
-/// Gives the first host the newest backup. The disks make their backups independently, so another host could otherwise hold a later one,
-/// which `gc run` would rightly refuse to discard.
+/// Gives the first host the newest backup. The disks make their backups independently, so another host could
+/// otherwise hold a later one, which `gc run` would rightly refuse to discard.
 fn back_up_on_first_host_only(hosts: &mut Hosts) {
     for host in 1..HOSTS {
         hosts.kill(host, "blockd");

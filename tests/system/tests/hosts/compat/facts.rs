@@ -1,4 +1,5 @@
-//! Sets of facts by what they are about, in a file that people can read: a line for each fact, indented below its subject.
+//! Sets of facts by what they are about, in a file that people can read: a line for each fact, indented below
+//! its subject.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -34,8 +35,8 @@ impl Facts {
         std::fs::write(path, text).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
     }
 
-    /// Those that do not hold there. More may be offered, but not asked for: of what callers need to give (`needs …`)
-    /// there may only be less.
+    /// Those that do not hold there. More may be offered, but not asked for: of what callers need to give
+    /// (`needs …`) there may only be less.
     pub fn broken_by(&self, now: &Facts) -> Vec<String> {
         let mut broken = Vec::new();
         for (subject, facts) in &self.0 {

@@ -58,7 +58,8 @@ fn a_link_logs_in_once() {
     up.stop();
 }
 
-/// DB-2. The browser belongs to the user who runs the cluster, and its ended session must not make it an admin (WI-13).
+/// DB-2. The browser belongs to the user who runs the cluster, and its ended session must not make it an
+/// admin (WI-13).
 #[test]
 fn a_session_ends_with_the_role_of_its_user() {
     let folder = scratch();

@@ -71,7 +71,8 @@ impl Browser {
     pub fn open(&self, method: &str, path: &str, body: Option<&[u8]>) -> Answer {
         let mut curl = Command::new("curl");
         curl.args(["-qsSik", "--noproxy", "*", "--globoff", "-H", "expect:", "-X", method]);
-        // In HTTP/2, curl drops a refusal that comes before it has sent the body. No test sends a large body in vain.
+        // In HTTP/2, curl drops a refusal that comes before it has sent the body. No test sends a large body
+        // in vain.
         curl.args(body.filter(|body| body.len() < 1 << 20).map(|_| "--http1.1"));
         curl.args(self.headers.iter().flat_map(|header| ["-H", header]));
         curl.args(body.iter().flat_map(|_| ["--data-binary", "@-"])).arg(format!("{}{path}", self.origin));

@@ -32,8 +32,8 @@ impl Description {
         schema["$ref"].as_str().map_or(schema, |target| self.0.pointer(&target[1..]).expect(target))
     }
 
-    /// Checks a value against the part of JSON Schema that the description uses. Unlike in JSON Schema, a field that is not described
-    /// is wrong.
+    /// Checks a value against the part of JSON Schema that the description uses. Unlike in JSON Schema, a
+    /// field that is not described is wrong.
     fn check(&self, schema: &Value, value: &Value, place: &str) -> Result<(), String> {
         let schema = self.follow(schema);
         let wrong = |what: &str| Err(format!("{place}: {what}: {value}"));
@@ -82,7 +82,8 @@ impl Description {
     }
 }
 
-/// A cluster with something for every route to show, and a request for each operation that needs parameters, in an order that works.
+/// A cluster with something for every route to show, and a request for each operation that needs parameters,
+/// in an order that works.
 fn examples(up: &Up, browser: &Browser) -> Vec<(&'static str, String, Value)> {
     let began = browser.get("/files?path=/").ok()["at"].clone();
     up.ctl().ok("mkdir -p /d/below");

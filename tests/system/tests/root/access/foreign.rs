@@ -1,4 +1,5 @@
-//! A user with a grant and a member of a group try every operation on foreign inodes and blocks, now and in the past (AR-2, AR-3).
+//! A user with a grant and a member of a group try every operation on foreign inodes and blocks, now and in
+//! the past (AR-2, AR-3).
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,5 @@
-//! AR-5 and AR-6: a grant gives nothing away that came before it, and its user can read the whole area when `grant` returns.
+//! AR-5 and AR-6: a grant gives nothing away that came before it, and its user can read the whole area when
+//! `grant` returns.
 
 use std::fs;
 use std::ops::Range;

@@ -148,7 +148,8 @@ fn another_users_port_gets_no_secret_with_0_1_0() {
     });
 }
 
-/// Forwards the connections of `listener` with `connect`, as `ssh -L` and `docker -p` do, for as long as `during` runs.
+/// Forwards the connections of `listener` with `connect`, as `ssh -L` and `docker -p` do, for as long as
+/// `during` runs.
 fn forward(listener: &TcpListener, connect: impl Fn() -> TcpStream + Sync, during: impl FnOnce() + Send) {
     listener.set_nonblocking(true).unwrap();
     std::thread::scope(|scope| {
@@ -176,7 +177,8 @@ fn stores_and_reads(ctl: &Ctl) {
     assert!(ctl.ok("cat /f").stdout == contents);
 }
 
-/// As with `ssh -L`, the user who runs the cluster makes the connections to it. The client cannot reach the address in the map.
+/// As with `ssh -L`, the user who runs the cluster makes the connections to it. The client cannot reach the
+/// address in the map.
 #[test]
 fn a_login_has_its_own_role_through_a_forwarded_port() {
     let network = Network::new(1);
@@ -214,7 +216,8 @@ fn a_login_has_its_own_role_through_a_forwarded_port() {
     });
 }
 
-/// As with `docker -p`, the client connects to its own host, and the cluster sees a connection from another one.
+/// As with `docker -p`, the client connects to its own host, and the cluster sees a connection from another
+/// one.
 #[test]
 fn a_login_works_through_a_port_that_another_host_forwards() {
     let network = Network::new(1);
@@ -270,7 +273,8 @@ fn services_share_a_host(release: &str) {
     let old = old_programs(release);
     let folder = scratch();
     let mut daemons = Daemons::start_closed(folder.path());
-    // A cluster that this version has founded refuses stores of a lower level, so the release founds another one.
+    // A cluster that this version has founded refuses stores of a lower level, so the release founds another
+    // one.
     for name in Daemons::names() {
         daemons.kill(name);
         std::fs::remove_dir_all(daemons.data(name)).unwrap();

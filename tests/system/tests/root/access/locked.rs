@@ -1,4 +1,5 @@
-//! No login removes what a locked snapshot has (BK-7): an admin tries each way, with `eggsctl` and with requests that no library checks.
+//! No login removes what a locked snapshot has (BK-7): an admin tries each way, with `eggsctl` and with
+//! requests that no library checks.
 
 use eggs_client::Client;
 use eggs_proto::access::Role;

@@ -1,4 +1,5 @@
-//! A grant is enough: members of a team, who are not root, work on the same files and see their own part of the cluster.
+//! A grant is enough: members of a team, who are not root, work on the same files and see their own part of
+//! the cluster.
 
 use std::collections::BTreeSet;
 use std::fs;

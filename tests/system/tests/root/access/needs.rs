@@ -1,7 +1,8 @@
 //! Every need against every destroyer, through every door, on one shard and across two (ADR 0057).
 //!
-//! Each cell has a directory `work`, on which the destroyer runs, and a directory `data` outside the area of the user with a grant.
-//! One client writes most files in quick succession, so all but its first ones are in reserved places (ADR 0064).
+//! Each cell has a directory `work`, on which the destroyer runs, and a directory `data` outside the area of
+//! the user with a grant. One client writes most files in quick succession, so all but its first ones are in
+//! reserved places (ADR 0064).
 
 use std::time::{Duration, Instant};
 
@@ -246,7 +247,8 @@ impl Programs {
     }
 }
 
-/// Makes a file on the shard of `data`, gives it the one need, and ends its name in `work`, unless that is left to expiry.
+/// Makes a file on the shard of `data`, gives it the one need, and ends its name in `work`, unless that is
+/// left to expiry.
 async fn plant(client: &Client, programs: &Programs, case: Case, data: &str, work: &str) -> Planted {
     let [old, new, other] = [format!("{data}/f"), format!("{work}/f"), format!("{work}/other")];
     if matches!(case, Case::LivingLink | Case::DeletedLink) {
@@ -323,7 +325,8 @@ async fn plant_table(client: &Client, programs: &Programs, is_wanted: fn(Case) -
     cells
 }
 
-/// The cells of one door. Each also has a deleted file `waste` that nothing needs, to show that the destroyer has run.
+/// The cells of one door. Each also has a deleted file `waste` that nothing needs, to show that the destroyer
+/// has run.
 async fn plant_column(
     client: &Client,
     programs: &Programs,

@@ -1,4 +1,5 @@
-//! A locked version keeps its place and its metadata, also against requests that no library has checked (SH-31).
+//! A locked version keeps its place and its metadata, also against requests that no library has checked
+//! (SH-31).
 
 use bytes::Bytes;
 use eggs_proto::access::Role;

@@ -15,8 +15,9 @@ use tonic::{Code, Status};
 use super::NOT_LET_IN;
 use super::plain::Plain;
 
-/// What each role may do that the one before it may not: numbers of operations in the messages of the shards, the coordinator and the
-/// registry, and of the writes of a shard. No other number is for users, but for what a pass with an id adds (`rights.rs`).
+/// What each role may do that the one before it may not: numbers of operations in the messages of the shards,
+/// the coordinator and the registry, and of the writes of a shard. No other number is for users, but for what
+/// a pass with an id adds (`rights.rs`).
 const TABLE: [(Role, [&[u32]; 4]); 4] = [
     (Role::Stranger, [&[], &[], &[2], &[]]),
     (
@@ -64,7 +65,8 @@ pub fn with_operation<M: Message + Default>(number: u32) -> M {
     M::decode(&bytes[..]).unwrap_or_default()
 }
 
-/// Whether a request was let in. `error` finds the service's error in its answer, and `unauthorized` is the one that refuses a role.
+/// Whether a request was let in. `error` finds the service's error in its answer, and `unauthorized` is the
+/// one that refuses a role.
 fn is_let_in<T>(
     role: Role,
     answer: Result<T, Status>,
@@ -196,7 +198,8 @@ fn try_commands(ctl: &Ctl, role: Role) {
     }
 }
 
-/// Writers may set how files are stored, but not how long they are kept. Of a command for both, neither is done.
+/// Writers may set how files are stored, but not how long they are kept. Of a command for both, neither is
+/// done.
 fn is_not_half_done(ctl: &Ctl, writer: &Ctl) {
     ctl.ok("policy set /d stripe=64K");
     for command in

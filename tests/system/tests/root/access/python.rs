@@ -1,4 +1,5 @@
-//! Programs in Python, which has gRPC and no library of ours: the one that docs/reference/json-and-http.md shows, and one that was written for 0.1.0.
+//! Programs in Python, which has gRPC and no library of ours: the one that docs/reference/json-and-http.md
+//! shows, and one that was written for 0.1.0.
 //!
 //! Needs `python3` with its module venv, `openssl`, and PyPI.
 

@@ -174,7 +174,8 @@ fn the_registry_shows_a_limited_user_nothing_of_others() {
         answers(&grant(0, pb::UserRole::Admin)),
         [2, 3, 4, 15, 16, 17, 19, 170, 172, 174, 175, 220, 235]
     );
-    // Only a whole login manages keys and links. This id is not that of ann, so the pass gets none of her keys.
+    // Only a whole login manages keys and links. This id is not that of ann, so the pass gets none of her
+    // keys.
     let reader = grant(1, pb::UserRole::Reader);
     let usual = answers(&reader);
     let mut further = answers_with_id(1_000_000, &reader);

@@ -16,7 +16,8 @@ fn hello() -> pb::RegistryRequest {
     pb::RegistryRequest { header, op: Some(registry_request::Op::Hello(pb::Hello {})) }
 }
 
-/// The status of the answer to a request in HTTP/1.1. A call that reaches its service is answered with 200, also if it fails there.
+/// The status of the answer to a request in HTTP/1.1. A call that reaches its service is answered with 200,
+/// also if it fails there.
 fn status(address: SocketAddr, method: &str, path: &str, headers: &str) -> u16 {
     use std::io::{Read as _, Write as _};
     let body = grpc_message(&hello().encode_to_vec());

@@ -1,4 +1,5 @@
-//! `run`, `replay` and the demos. `EGGS_TEST_ROUNDS=200` lets the right script of each rule pass that many seeds.
+//! `run`, `replay` and the demos. `EGGS_TEST_ROUNDS=200` lets the right script of each rule pass that many
+//! seeds.
 
 use std::fs;
 use std::path::Path;
@@ -101,7 +102,8 @@ fn a_replay_has_the_recorded_order_and_time() {
     scene.chaos("settle m/a").ok();
     assert!(a.join("late").exists());
     scene.chaos("umount --mount-base m").ok();
-    // With a minute between requests, the replay waits for the slowest machine. Two hours take the place of the `settle`.
+    // With a minute between requests, the replay waits for the slowest machine. Two hours take the place of
+    // the `settle`.
     let mut minutes = 0_u64;
     let stretch = |line: &str| {
         let mut line: serde_json::Value = serde_json::from_str(line).unwrap();
@@ -113,7 +115,8 @@ fn a_replay_has_the_recorded_order_and_time() {
     };
     fs::write(scene.path("trace"), read(scene.path("trace")).lines().map(stretch).collect::<String>())
         .unwrap();
-    // Without the trace, a would win, and look far more often. Perl makes no calls but those that are written here.
+    // Without the trace, a would win, and look far more often. Perl makes no calls but those that are written
+    // here.
     let script = r#"
         perl -e 'print "a loses\n" unless mkdir "$ARGV[0]/lock"; $n++ until -e "$ARGV[0]/late"; print $n + 1, " looks\n"' "$a" &
         perl -e 'select undef, undef, undef, 0.1; mkdir "$ARGV[0]/$_" for "lock", "late"' "$b"

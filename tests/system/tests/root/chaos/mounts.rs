@@ -1,4 +1,5 @@
-//! Mounting and unmounting: refusals, the foreground, logs, the sweep, other users, and a cluster as the backing.
+//! Mounting and unmounting: refusals, the foreground, logs, the sweep, other users, and a cluster as the
+//! backing.
 
 use std::fs::{self, File};
 use std::os::unix::fs::symlink;

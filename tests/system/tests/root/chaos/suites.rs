@@ -40,7 +40,8 @@ fn a_mirror_agrees_with_its_backing_on_names_and_attributes() {
     assert!(in_mount.is_empty() || in_mount == failed(&scene.path("backing"), &in_mount), "{in_mount:#?}");
 }
 
-/// With `classic` there is a second client, for which the former bytes are kept. The writer must see none of them (CH-2).
+/// With `classic` there is a second client, for which the former bytes are kept. The writer must see none of
+/// them (CH-2).
 #[test]
 fn one_client_reads_what_it_has_written() {
     let mut scene = Scene::new();

@@ -1,4 +1,5 @@
-//! What clients see and get: late changes, injected errors, locks, and a backing that has what they did (CH-1).
+//! What clients see and get: late changes, injected errors, locks, and a backing that has what they did
+//! (CH-1).
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -139,8 +140,8 @@ fn a_removed_file_stays_until_it_is_closed() {
     until("it is gone", TOO_LONG, || (names(&a) == ["f"]).then_some(()));
 }
 
-/// Two clients change names and bytes at random, and what succeeds is done again in a plain folder. Returns whether the backing is like
-/// that folder.
+/// Two clients change names and bytes at random, and what succeeds is done again in a plain folder. Returns
+/// whether the backing is like that folder.
 fn is_like_its_twin(scene: &mut Scene, name: &str, options: &str) -> bool {
     let backing = scene.directory(name);
     let twin = scene.directory(&format!("{name}.twin"));
@@ -150,7 +151,8 @@ fn is_like_its_twin(scene: &mut Scene, name: &str, options: &str) -> bool {
     let mut open: Vec<[File; 2]> = Vec::new();
     for step in 0..1000 {
         let client = random.random_range(0..2);
-        // A client moves only to names of its own. With stale names, the kernel could take a move for one of a file onto itself.
+        // A client moves only to names of its own. With stale names, the kernel could take a move for one of
+        // a file onto itself.
         let from = format!("f{}", random.random_range(0..6));
         let to = format!("t{client}{}", random.random_range(0..3));
         let kind = random.random_range(0..8);

@@ -13,8 +13,9 @@ const MOUNT: usize = 3;
 const GATEWAY: usize = 4;
 const SPARE: usize = 5;
 
-/// Prints the documents of YAML as one list of JSON, with the data of Secrets decoded. It leaves out the supervisor, which needs the
-/// API of Kubernetes, and the empty Secret that it fills: `deploy/kubernetes/checks` tests those.
+/// Prints the documents of YAML as one list of JSON, with the data of Secrets decoded. It leaves out the
+/// supervisor, which needs the API of Kubernetes, and the empty Secret that it fills:
+/// `deploy/kubernetes/checks` tests those.
 const TO_JSON: &str = "
 import base64, json, sys, yaml
 objects = [item for item in yaml.safe_load_all(sys.stdin) if item]
@@ -221,7 +222,8 @@ fn selects(selector: &Value, object: &Value) -> bool {
     selector.as_object().unwrap().iter().all(|(label, value)| object["metadata"]["labels"][label] == *value)
 }
 
-/// Follows each endpoint of the ServiceMonitor through a Service to the container that has its port, and scrapes that.
+/// Follows each endpoint of the ServiceMonitor through a Service to the container that has its port, and
+/// scrapes that.
 fn scrape(release: &Release, node: &Node, pods: [(&str, &Pod); 3]) {
     let monitor = &release.only("ServiceMonitor")["spec"];
     let is_monitored =
@@ -275,7 +277,8 @@ fn the_chart_stores_a_file_and_survives_a_killed_mount_and_a_moved_host() {
     assert_eq!(node.mounts_at(MOUNTPOINT), mounts);
     assert!(node.read(&path).unwrap() == contents);
 
-    // A new pod has the same name and volumes, but another address. Once the next host stops, no write succeeds without it.
+    // A new pod has the same name and volumes, but another address. Once the next host stops, no write
+    // succeeds without it.
     stop(first);
     release.publish(&node, [SPARE, 1, 2]);
     let _first = release.host(&node, 0, SPARE).start(&node, 0);

@@ -1,7 +1,8 @@
 //! A stand-in for a machine with a container engine.
 //!
-//! The node is a mount namespace with a shared `/mnt`, so nothing that its containers mount appears on this machine. Each container has
-//! a mount and a UTS namespace inside it, and the network namespace of a host of [`Network`]. One file `/etc/hosts` stands in for DNS.
+//! The node is a mount namespace with a shared `/mnt`, so nothing that its containers mount appears on this
+//! machine. Each container has a mount and a UTS namespace inside it, and the network namespace of a host of
+//! [`Network`]. One file `/etc/hosts` stands in for DNS.
 
 use std::fmt::Write as _;
 use std::os::unix::fs::PermissionsExt;
@@ -159,7 +160,8 @@ impl Node {
         within_limit(move || std::fs::read(path))
     }
 
-    /// Waits until a file is behind a dead mount. The process that serves a mount ends a moment after the one that was killed.
+    /// Waits until a file is behind a dead mount. The process that serves a mount ends a moment after the one
+    /// that was killed.
     pub fn until_dead(&self, path: &str) {
         until("the mount is dead", TOO_LONG, || {
             self.read(path).err().filter(|error| error.kind() == std::io::ErrorKind::NotConnected)
@@ -193,7 +195,8 @@ pub fn stop(mut process: Process) {
     assert!(status.success(), "{status}");
 }
 
-/// No signal ends a wait for a mount. If the work hangs, the panic kills the mount's process, and that frees the thread.
+/// No signal ends a wait for a mount. If the work hangs, the panic kills the mount's process, and that frees
+/// the thread.
 fn within_limit<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     let (done, result) = std::sync::mpsc::channel();
     std::thread::spawn(move || drop(done.send(work())));

@@ -1,5 +1,6 @@
-//! Draws drives and a history of their events, and compares `healthy`, `can lose` and `df` of a real cluster with the truth after each
-//! event. The truth is found by having every block read, by taking drives away, and by writing.
+//! Draws drives and a history of their events, and compares `healthy`, `can lose` and `df` of a real cluster
+//! with the truth after each event. The truth is found by having every block read, by taking drives away, and
+//! by writing.
 //!
 //! `EGGS_TEST_ROUNDS` sets how often each kind of event happens.
 
@@ -97,8 +98,8 @@ fn table(drives: usize) -> i64 {
     [0, 0, 1, 1].get(drives).copied().unwrap_or(2)
 }
 
-/// A restart can leave a file of the janitor unfinished. A drain waits up to an hour for that file to expire if
-/// it has an incomplete span on the drive, or if it is too wide for the other drives.
+/// A restart can leave a file of the janitor unfinished. A drain waits up to an hour for that file to expire
+/// if it has an incomplete span on the drive, or if it is too wide for the other drives.
 fn waits_for_unfinished_file(reason: &serde_json::Value) -> bool {
     let text = reason["text"].to_string();
     let names_file = ["the file is unfinished", "file is being written", "files are being written"]
@@ -377,7 +378,8 @@ impl Site {
         });
     }
 
-    /// Writes files until the cluster is full. Returns their total size, including the `stored` bytes of earlier calls.
+    /// Writes files until the cluster is full. Returns their total size, including the `stored` bytes of
+    /// earlier calls.
     fn fill(&self, mut stored: u64) -> u64 {
         let contents = bytes(2 * MIB as usize, 1);
         runtime().block_on(async {

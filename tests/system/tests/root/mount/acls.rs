@@ -28,7 +28,8 @@ fn acls_are_as_on_a_local_disk() {
         let seed = format!("{}{name}", seed());
         script("acls.py", &[Path::new(&seed), &at(name), &at(here).join(name), &at(there).join(name)]).ok();
     }
-    // rsync changes an ACL that has a mask but names no user or group, so its copy on the disk is the reference.
+    // rsync changes an ACL that has a mask but names no user or group, so its copy on the disk is the
+    // reference.
     shell(
         "rsync -aA 1/ rsync; rsync -aA 1/ close/rsync; rsync -aA close/1/ back; cp -a 1 cp; cp -a 1 fsync/cp",
     );

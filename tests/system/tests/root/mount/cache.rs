@@ -313,7 +313,8 @@ fn an_offline_mount_reads_what_it_has_read_and_never_undoes_its_changes() {
     });
     assert_eq!(names(&top), ["0", "1", "2"]);
     (0..8).for_each(|n| fs::write(mount.path().join(format!("held/{n}")), "").unwrap());
-    // Nor must a shared hold of the root, which does not cover the directories in it that are on other shards.
+    // Nor must a shared hold of the root, which does not cover the directories in it that are on other
+    // shards.
     (0..500).for_each(|n| assert!(!mount.path().join(format!("none-{n}")).exists()));
 
     up.process().hold();

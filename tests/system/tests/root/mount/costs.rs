@@ -1,4 +1,5 @@
-//! A change costs what was changed, and a copy costs nothing: counted in the bytes that a mount sends to disks and fetches from them.
+//! A change costs what was changed, and a copy costs nothing: counted in the bytes that a mount sends to
+//! disks and fetches from them.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::Write as _;

@@ -1,5 +1,5 @@
-//! A hundred readers and writers of the same files, half of them in another mount. None may wait for ever: after a while the mounts are cut
-//! off, and who still waits gets an error.
+//! A hundred readers and writers of the same files, half of them in another mount. None may wait for ever:
+//! after a while the mounts are cut off, and who still waits gets an error.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -126,7 +126,8 @@ fn write(directory: &Path, writer: usize) {
     }
 }
 
-/// Opens the log. If the programs of the other mount save it again and again meanwhile, that may fail a few times (docs/reference/known-issues.md).
+/// Opens the log. If the programs of the other mount save it again and again meanwhile, that may fail a few
+/// times (docs/reference/known-issues.md).
 fn append(log: &Path) -> File {
     let mut tries = (0..100).map(|_| OpenOptions::new().append(true).create(true).open(log));
     let is_final = |opened: &io::Result<File>| {

@@ -15,8 +15,9 @@ fn device_number(place: &Path) -> String {
     line.split(' ').nth(2).unwrap().to_owned()
 }
 
-/// Runs `act` beside a process that has lost its mount. `act` mounts at the place that it gets, and returns the device number. Other tests
-/// take and free numbers too, so this is repeated until that is the number of the lost mount.
+/// Runs `act` beside a process that has lost its mount. `act` mounts at the place that it gets, and returns
+/// the device number. Other tests take and free numbers too, so this is repeated until that is the number of
+/// the lost mount.
 fn with_reused_number(act: impl Fn(&Up, &Path) -> String) {
     let data = scratch();
     let up = Up::start(&data.path().join("data"));

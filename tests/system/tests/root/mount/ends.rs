@@ -1,5 +1,5 @@
-//! How mounts begin and end: as mount(8) and umount(8) ask for it, by a user who is not root, when the kernel has cut one off, and while the
-//! cluster is away.
+//! How mounts begin and end: as mount(8) and umount(8) ask for it, by a user who is not root, when the kernel
+//! has cut one off, and while the cluster is away.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -89,7 +89,8 @@ fn what_is_not_stored_at_the_end_is_said() {
     let start =
         |name: &str| MountedDirectory::start(up.address(), &folder.path().join(name), &["--grace", "3s"]);
 
-    // A program that does not finish its file keeps no mount from ending. What it has written is published or can be undeleted, and so nothing is lost.
+    // A program that does not finish its file keeps no mount from ending. What it has written is published or
+    // can be undeleted, and so nothing is lost.
     ctl.run_with(["put", "-", "/output"], b"old").ok();
     let mount = start("healthy");
     let file = unfinished(&mount.path().join("unfinished"));

@@ -1,5 +1,5 @@
-//! Rounds of SIGKILL under a load: for programs that write, for the process of the mount, and for every daemon. With `--whole-files`, no file is ever half there,
-//! and none is lost whose `close` was answered.
+//! Rounds of SIGKILL under a load: for programs that write, for the process of the mount, and for every
+//! daemon. With `--whole-files`, no file is ever half there, and none is lost whose `close` was answered.
 //!
 //! A short run belongs to every test run; `EGGS_TEST_ROUNDS=50` is the long one.
 
@@ -19,7 +19,8 @@ use rustix::process::{Pid, Signal, kill_process_group};
 
 use super::two_mounts;
 
-/// Copies the files `0`, `1`, … of a directory to a few others, again and again, and prints how many copies have ended well before each.
+/// Copies the files `0`, `1`, … of a directory to a few others, again and again, and prints how many copies
+/// have ended well before each.
 const COPY: &str = r#"
 n=0
 while cp "$1/$((n % $3))" "$2-$((n % $4))"; do
@@ -87,8 +88,9 @@ impl Writer {
         self.process.try_wait_for(TOO_LONG, |_| None::<()>);
     }
 
-    /// Looks at its files through another mount. Each must be as after the last copy that has ended well, or after the next one, which
-    /// was cut off. The result is false if that one has left a new file, which is empty.
+    /// Looks at its files through another mount. Each must be as after the last copy that has ended well, or
+    /// after the next one, which was cut off. The result is false if that one has left a new file, which is
+    /// empty.
     fn check(&self, sources: &Sources, directory: &Path) -> bool {
         let copies = self.process.said().lines().filter(|line| line.parse::<usize>().is_ok()).count();
         let mut is_settled = true;

@@ -1,4 +1,5 @@
-//! Large files: a change copies them, which takes no more memory than for small ones, and none is refused while the cluster has room.
+//! Large files: a change copies them, which takes no more memory than for small ones, and none is refused
+//! while the cluster has room.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{Seek as _, Write as _};

@@ -33,8 +33,9 @@ fn check(path: &Path, random: &[u8], file: usize, parts: std::ops::Range<usize>)
     }
 }
 
-/// Writes all files concurrently, and reads each as soon as it is written. `files` has the number of files of each length in MiB. Returns the
-/// peak of the mount's memory in MiB, which includes the pages of its program.
+/// Writes all files concurrently, and reads each as soon as it is written. `files` has the number of files of
+/// each length in MiB. Returns the peak of the mount's memory in MiB, which includes the pages of its
+/// program.
 fn peak_mib_under_load(limit_mib: u64, files: [(usize, usize); 3]) -> u64 {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
@@ -74,7 +75,8 @@ fn peak_mib_under_load(limit_mib: u64, files: [(usize, usize); 3]) -> u64 {
 #[test]
 fn parallel_writers_and_readers_fit_into_256_mib() {
     let peak = peak_mib_under_load(256, [(3, 48), (3, 6), (8, 1)]);
-    // A development build has about 80 MiB of code in memory, which the cluster has loaded outside the cgroup.
+    // A development build has about 80 MiB of code in memory, which the cluster has loaded outside the
+    // cgroup.
     assert!(peak < 256 + 32);
 }
 

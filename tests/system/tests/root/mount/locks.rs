@@ -1,4 +1,5 @@
-//! Locks hold across mounts, and their holders read what was written under them (MT-14). The programs are in `locks.py`.
+//! Locks hold across mounts, and their holders read what was written under them (MT-14). The programs are in
+//! `locks.py`.
 
 use std::fs;
 use std::process::Command;

@@ -1,5 +1,6 @@
-//! The same random calls in two mounts and in a directory in memory. Each call must end there as it does here, and everything must look
-//! the same in the end. The mounts take turns, so that each finds what the other has closed.
+//! The same random calls in two mounts and in a directory in memory. Each call must end there as it does
+//! here, and everything must look the same in the end. The mounts take turns, so that each finds what the
+//! other has closed.
 //!
 //! If something differs, as many calls as possible are left out, and the others are printed.
 

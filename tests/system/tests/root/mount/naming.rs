@@ -1,4 +1,5 @@
-//! Names in two mounts: directories that replace empty ones, files that get their name last, and races between hosts.
+//! Names in two mounts: directories that replace empty ones, files that get their name last, and races
+//! between hosts.
 
 use std::fs::{self, File, Permissions};
 use std::io::{ErrorKind, Write as _};

@@ -1,4 +1,5 @@
-//! What programs meet in a mount because of others: names that were moved or removed elsewhere, and a login that may only read.
+//! What programs meet in a mount because of others: names that were moved or removed elsewhere, and a login
+//! that may only read.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{ErrorKind, Write as _};
@@ -34,8 +35,8 @@ fn a_directory_that_was_moved_elsewhere_can_be_moved_on() {
     up.stop();
 }
 
-/// While it renames, the kernel cannot take a directory away from its old parent, and it does not let go of one that is in use. `mv` looks at
-/// the directory once it has failed, and that brings it to its new place.
+/// While it renames, the kernel cannot take a directory away from its old parent, and it does not let go of
+/// one that is in use. `mv` looks at the directory once it has failed, and that brings it to its new place.
 #[test]
 fn a_directory_with_a_program_in_it_is_moved_on_by_the_second_mv() {
     let folder = scratch();

@@ -192,7 +192,8 @@ fn a_dead_cache_disk_fails_only_the_files_whose_bytes_it_had() {
     });
     assert!(up.ctl().ok("cat /kept").stdout == bytes(STAGED, 1));
 
-    // One program writes more files in turn than there are streams. The last one has no name, and is written backwards.
+    // One program writes more files in turn than there are streams. The last one has no name, and is written
+    // backwards.
     let contents = bytes(19 * STAGED, 3);
     let parts = (0..).step_by(STAGED).zip(contents.chunks(STAGED)).collect::<Vec<_>>();
     let names = ["a", "b", "c", "d"];

@@ -67,7 +67,8 @@ fn a_time_that_is_relative_moves_on() {
     let at = mount.path().join(".eggs/at");
     for contents in ["one", "two"] {
         fs::write(&file, contents).unwrap();
-        // Each program has an instant of its own. `cp` compares the numbers of the file before and after it opens it.
+        // Each program has an instant of its own. `cp` compares the numbers of the file before and after it
+        // opens it.
         let copy = folder.path().join("copy");
         run(Command::new("cp").arg(at.join("now/f")).arg(&copy), b"", TOO_LONG).ok();
         assert_eq!(fs::read_to_string(copy).unwrap(), contents);

@@ -1,5 +1,6 @@
-//! One mount process follows another: under the supervisor, and under what systemd does for the unit. Bind mounts, working directories
-//! and copies in other namespaces live on, and what the former process had open gives errors.
+//! One mount process follows another: under the supervisor, and under what systemd does for the unit. Bind
+//! mounts, working directories and copies in other namespaces live on, and what the former process had open
+//! gives errors.
 
 use std::fs::{self, File};
 use std::io::{IoSliceMut, Write as _};
@@ -374,7 +375,8 @@ fn only_the_second_signal_of_a_user_ends_a_mount_at_once() {
     assert!(file.sync_all().is_err());
     drop(file);
 
-    // At a shutdown, the process and its supervisor get one signal each. Then the supervisor must not send the second one.
+    // At a shutdown, the process and its supervisor get one signal each. Then the supervisor must not send
+    // the second one.
     let mount = InBackground::new(&ctl, folder.path());
     for is_impatient in [false, true] {
         let _watchdog = mount.mount();

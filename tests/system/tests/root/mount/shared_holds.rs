@@ -1,4 +1,5 @@
-//! A mount answers for a quiet tree from memory, and never from before a change: also if it was stopped, or the leader has changed.
+//! A mount answers for a quiet tree from memory, and never from before a change: also if it was stopped, or
+//! the leader has changed.
 
 use std::fs::{self, File};
 use std::net::SocketAddr;
@@ -13,7 +14,8 @@ use rustix::process::Signal;
 use super::names;
 
 const FILES: usize = 20;
-/// A mount takes a lease only after 32 reads of a shard within five seconds. Passes with pauses between them are too few.
+/// A mount takes a lease only after 32 reads of a shard within five seconds. Passes with pauses between them
+/// are too few.
 const BURST: usize = 40;
 
 fn reads(metrics: SocketAddr) -> String {

@@ -1,5 +1,5 @@
-//! Suites that others have written: pjdfstest asks for what POSIX says of names and attributes, and fsx changes a file at random and
-//! compares it with what should be in it.
+//! Suites that others have written: pjdfstest asks for what POSIX says of names and attributes, and fsx
+//! changes a file at random and compares it with what should be in it.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -106,7 +106,8 @@ fn failures(directory: &Path, settings: &Path) -> BTreeMap<String, String> {
     failed(&text)
 }
 
-/// For each test there is a line with its name and how it ended. What it said is in the lines below, which begin with blanks.
+/// For each test there is a line with its name and how it ended. What it said is in the lines below, which
+/// begin with blanks.
 fn failed(text: &str) -> BTreeMap<String, String> {
     let mut failed = BTreeMap::<String, String>::new();
     let mut last = None;

@@ -1,4 +1,5 @@
-//! The spans that 0.5.0 stored are still fitted to the drives, so they get more parity when the cluster should survive more losses.
+//! The spans that 0.5.0 stored are still fitted to the drives, so they get more parity when the cluster
+//! should survive more losses.
 
 use eggs_tests::{TOO_LONG, Up, scratch, unpack_cluster, until};
 

@@ -1,8 +1,8 @@
-//! A follower has the whole log, and its worker takes long to apply it.
+//! Tests in which a follower has the whole log, but its worker is slow to apply it.
 
 use super::*;
 
-/// From now on, `follower` applies nothing until its jobs are run.
+/// Stalls `follower`, so that it applies no entries until its jobs are run.
 fn hold_up(net: &mut Net, leader: u64, follower: u64) {
     net.host(follower).use_jobs(100);
     net.write(leader, 2, &format!("a={}", "x".repeat(200)));
@@ -58,7 +58,7 @@ fn a_follower_that_is_behind_leaves_the_election_to_the_other() {
     }
 }
 
-/// Makes `followers` lag, by more entries than a store may.
+/// Makes `followers` fall behind by more entries than a store is allowed to lag.
 fn outrun(net: &mut Net, leader: u64, followers: &[u64]) {
     for &follower in followers {
         net.host(follower).use_jobs(0);

@@ -1,4 +1,4 @@
-//! Stores elect another leader, and what the one before has answered stays answered.
+//! Tests that stores elect a new leader, and that writes acknowledged by the previous leader survive.
 
 use eggs_consensus_core::Grant;
 
@@ -54,7 +54,7 @@ fn who_was_asked_for_a_vote_before_it_noticed_that_the_leader_is_dead_stands_in_
     assert!(led.len() > 4, "{led:?}");
     assert!(net.hosts.values().all(|host| led.iter().all(|&id| host.status(id).unwrap().asleep)));
     net.crash(1);
-    // An idle store may notice it three ticks before the other.
+    // An idle store may notice the leader's crash three ticks before the other store does.
     for _ in 0..3 {
         net.host(2).tick().unwrap();
         net.turn(2);
@@ -64,12 +64,12 @@ fn who_was_asked_for_a_vote_before_it_noticed_that_the_leader_is_dead_stands_in_
     while led.iter().all(|&id| net.leader_of(id).is_none()) {
         net.tick();
         passed += 1;
-        // The leader counts as silent after seven ticks.
+        // The leader is considered unresponsive after seven ticks.
         assert!(passed <= 7, "it was woken, and does not know what for");
     }
 }
 
-/// An answer takes 0.6 s, as between hosts that have far too much to do.
+/// A round trip takes 0.6 s, as it would between heavily overloaded hosts.
 #[test]
 fn slow_stores_elect_a_leader_too() {
     const WAY_TICKS: usize = 2;
@@ -114,8 +114,9 @@ fn a_host_whose_clock_is_off_leads_nothing() {
     assert!(others.clone().all(|(_, host)| host.clock_offset().abs() < 100_000_000));
 }
 
-/// The leader and one follower do not hear each other, in either direction or in both. Whichever of the three is preferred, the group
-/// finds one leader and keeps it, idle or not, and that one refuses no write for a handover.
+/// The link between the leader and one follower is cut, in one direction or in both. Whichever of the three
+/// stores is preferred, the group settles on one leader and keeps it, whether idle or busy, and that leader
+/// never rejects a write because of a leadership transfer.
 #[test]
 fn a_cut_between_two_stores_does_not_move_leaders_again_and_again() {
     for (cut, preferred) in [&[(1, 2)][..], &[(2, 1)], &[(1, 2), (2, 1)]]

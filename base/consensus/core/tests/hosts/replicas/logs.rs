@@ -1,4 +1,5 @@
-//! Reads of logs and snapshots for backups (CO-16), and the entries that are held for their readers (CO-15).
+//! Tests of reading logs and snapshots for backups (CO-16), and of retaining entries for those readers
+//! (CO-15).
 
 use std::time::Duration;
 
@@ -21,12 +22,12 @@ fn request(groups: Vec<pb::LogCursor>, reader: u64) -> pb::ReadLog {
     pb::ReadLog { groups, reader, ..Default::default() }
 }
 
-/// The commands of a part. Those of raft's own entries are empty.
+/// Returns the commands of the entries in `part`. Raft's own entries have empty commands.
 fn commands(part: &pb::LogPart) -> Vec<Bytes> {
     part.entries.iter().map(|entry| pb::LogEntry::decode(entry.clone()).unwrap().command).collect()
 }
 
-/// One store, which has written "a=1" at index 3.
+/// Returns a network with a single store, which has written "a=1" at index 3.
 fn alone() -> Net {
     let mut net = Net::new(&[1], &[GROUP, OTHER], false);
     net.elect();
@@ -51,13 +52,13 @@ impl Net {
         self.read_log(id, request(vec![cursor(GROUP, after)], reader)).parts.remove(0)
     }
 
-    /// A part of a snapshot of store 1.
+    /// Reads one part of a snapshot from store 1.
     fn rows(&mut self, index_min: u64, position: Bytes) -> Option<pb::SnapshotPart> {
         let snapshot = Some(pb::SnapshotCursor { group: GROUP.0.into(), index_min, position });
         self.read_log(1, pb::ReadLog { snapshot, reader: READER, ..Default::default() }).snapshot
     }
 
-    /// The cursor of a reader that has everything.
+    /// Returns the cursor of a reader that has read the whole log.
     fn end(&self, id: u64) -> (u64, u64) {
         let status = self.hosts[&id].status(GROUP).unwrap();
         (status.applied_index, status.term)
@@ -68,7 +69,7 @@ impl Net {
         self.settle();
     }
 
-    /// The first entry that the log of store 1 has.
+    /// Returns the index of the first entry in the log of store 1.
     fn first_stored(&self) -> Option<u64> {
         self.hosts[&1].log().ends(GROUP).map(|(first, ..)| first)
     }

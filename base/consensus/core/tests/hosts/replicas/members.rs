@@ -1,4 +1,4 @@
-//! Stores become members of a group and leave it, and the last copy of a group goes on alone.
+//! Tests of adding and removing members, and of recovering a group from its last surviving replica.
 
 use eggs_consensus_core::eraftpb::MessageType;
 use eggs_consensus_core::{
@@ -24,7 +24,7 @@ fn a_store_comes_by_snapshot_and_another_goes() {
     assert_eq!(status.membership.voters, stores(&voters));
     assert_eq!(net.hosts[&gone].role(GROUP), Role::Removed);
     net.same_everywhere(&voters);
-    // The removed store is added again, with nothing left of its first membership but its votes.
+    // Add the removed store again. Only its votes remain from its first membership.
     voters = vec![1, 2, 3, 4];
     net.want(GROUP, &voters, None);
     net.ticks(40);
@@ -72,8 +72,8 @@ fn who_leads_hands_over_before_it_is_removed() {
     assert_eq!(net.write(next, 2, "a=2"), "=1");
 }
 
-/// A leader that does not know yet that a follower has the snapshot sends it the entries after that: both may
-/// reach the follower's log in one turn.
+/// A leader that does not yet know that a follower has the snapshot still sends it the entries that follow
+/// the snapshot. The snapshot and the entries may then reach the follower's log in the same turn.
 #[test]
 fn a_snapshot_and_the_entries_after_it_are_taken_in_one_turn() {
     let (mut net, leader, other) = led();
@@ -84,7 +84,8 @@ fn a_snapshot_and_the_entries_after_it_are_taken_in_one_turn() {
     let before = net.hosts[&leader].status(GROUP).unwrap();
     assert_eq!(before.snapshot_index, before.applied_index);
     net.start(other);
-    // Run until the state is the snapshot's, and raft will continue from there in the next turn.
+    // Run until the follower's state has been restored from the snapshot. Raft continues from there in the
+    // next turn.
     let restored = |net: &Net| {
         let host = &net.hosts[&other];
         let state = host.state().applied(GROUP).unwrap().map_or(0, |applied| applied.index);
@@ -166,14 +167,15 @@ fn a_first_voter_that_was_down_when_the_group_was_founded_gets_it_later() {
 }
 
 impl Net {
-    /// What the log of a stopped store says of the group.
+    /// Reads the group's survivor information from the log of the stopped store `id`.
     fn survivor(&self, id: u64) -> Survivor {
         let (log, _, snapshots) = &self.stores[&id];
         Survivor::read(log, snapshots, GROUP).unwrap().unwrap()
     }
 }
 
-/// Two of three are gone for good. What is left may be the leader or not, and may have a snapshot or not.
+/// Two of three stores are permanently lost. The survivor may or may not be the leader, and may or may not
+/// have a snapshot.
 #[test]
 fn the_last_copy_of_a_group_goes_on_alone_and_gets_others() {
     for (left, snapshot) in [(1, false), (2, true), (3, false), (1, true)] {

@@ -1,10 +1,11 @@
-//! Reads, on a lease or confirmed by the other stores, and answers that leave before the next write.
+//! Tests of reads that use a lease or are confirmed by the other stores, and of replies that are sent before
+//! the next log write.
 
 use eggs_consensus_core::Grant;
 
 use super::*;
 
-/// Committed entries are answered, and can be read, before newer ones are even written.
+/// Committed entries are acknowledged, and can be read, before newer entries are even written to the log.
 #[test]
 fn a_turn_answers_before_it_writes() {
     let (mut net, leader, follower) = led();
@@ -17,7 +18,7 @@ fn a_turn_answers_before_it_writes() {
             net.turn(follower);
         }
     }
-    // The follower's acknowledgement is here; the next write will fail.
+    // The follower's acknowledgement has arrived. Make the next log write fail.
     let second = net.propose(leader, 3, "a=3");
     net.hosts[&leader].log().fail_next("input/output error");
     let now = net.clock(leader);
@@ -38,7 +39,7 @@ fn reads_are_confirmed_by_the_others() {
     let Ok(Grant::Later(ticket)) = net.host(leader).read(GROUP, now) else { panic!("read without asking") };
     net.settle();
     assert!(net.confirmed.contains(&(leader, ticket)));
-    // Also while all replicas sleep.
+    // Reads are also confirmed while all replicas are asleep.
     net.ticks(40);
     assert!(net.hosts.values().all(|host| host.status(GROUP).unwrap().asleep));
     let now = net.clock(leader);
@@ -73,7 +74,7 @@ fn a_lease_ends_before_another_can_lead() {
     assert_ne!(net.host(leader).read(GROUP, now), Ok(Grant::Now));
 }
 
-/// A restarted store has promised a leader not to elect another, and does not remember it.
+/// A restarted store may have promised a leader not to elect another one, and does not remember that promise.
 #[test]
 fn who_was_just_restarted_does_not_stand_before_a_lease_is_over() {
     let mut net = Net::new(&[1, 2, 3], &[GROUP], true);
@@ -81,7 +82,7 @@ fn who_was_just_restarted_does_not_stand_before_a_lease_is_over() {
     net.write(leader, 1, "a=1");
     let restarted = leader % 3 + 1;
     let deaf = (leader + 1) % 3 + 1;
-    // This store would elect anybody by now.
+    // Cut `deaf` off from the leader for long enough that it would vote for any candidate.
     net.cut.extend([(leader, deaf), (deaf, leader)]);
     net.ticks(20);
     assert_eq!(net.leader_of(GROUP), Some(leader));

@@ -1,17 +1,19 @@
-//! Idle groups sleep: they send nothing but heartbeats, and wake when their leader is gone.
+//! Tests that idle groups sleep: they send only heartbeats, and wake up when their leader fails.
 
 use eggs_consensus_core::eraftpb::MessageType;
 use eggs_consensus_core::{PeerMessage, eraftpb};
 
 use super::*;
 
-/// Time passes as in an idle shell: all ticks but the last at once, and each store counts its own.
+/// Advances time as an idle shell does: all ticks but the last are skipped in one step, and each store counts
+/// its own ticks.
 #[test]
 fn at_rest_time_passes_in_steps_from_heartbeat_to_heartbeat() {
     let mut net = Net::new(&[1, 2, 3], &[GROUP], false);
     let leader = net.elect();
     net.ticks(40);
-    // For each store: ticks from one wake-up to the next, and how many of them are left.
+    // Maps each store to the number of ticks between its wake-ups and the number of ticks left until the next
+    // wake-up.
     let mut due: BTreeMap<u64, (u64, u64)> = (1..=3).map(|id| (id, (1, 1))).collect();
     let mut step = |net: &mut Net| {
         net.now += TICK.as_nanos() as u64;
@@ -39,7 +41,8 @@ fn at_rest_time_passes_in_steps_from_heartbeat_to_heartbeat() {
     }
     assert_eq!(net.leader_of(GROUP), Some(leader));
     assert!(slept > 800, "{slept} of 900");
-    // Each store sends to two others every three ticks. Once in ten seconds the rhythm is broken.
+    // Each store sends to the two other stores every three ticks. This pattern is interrupted once every ten
+    // seconds.
     assert!((600..=640).contains(&(net.sent - before)), "{}", net.sent - before);
     net.crash(leader);
     let mut passed = 0;
@@ -51,7 +54,7 @@ fn at_rest_time_passes_in_steps_from_heartbeat_to_heartbeat() {
     assert!(passed >= 4, "a store is not silent after {passed} ticks");
 }
 
-/// CS-5.
+/// Checks invariant CS-5.
 #[test]
 fn a_store_whose_ticks_are_held_is_still_heard() {
     let mut net = Net::new(&[1, 2, 3], &[GROUP], false);
@@ -72,7 +75,8 @@ fn a_store_whose_ticks_are_held_is_still_heard() {
     }
 }
 
-/// All sleep, and none of them would notice that the group has no leader.
+/// All replicas are asleep, so unless the deposed leader wakes up, none of them would notice that the group
+/// has no leader.
 #[test]
 fn a_leader_that_is_deposed_in_its_sleep_wakes() {
     let mut net = Net::new(&[1, 2, 3], &[GROUP], false);
@@ -84,7 +88,7 @@ fn a_leader_that_is_deposed_in_its_sleep_wakes() {
         net.host(other).tick().unwrap();
         net.turn(other);
     }
-    // A late acknowledgement, from a later term.
+    // Inject a late acknowledgement that carries a later term.
     let term = net.hosts[&leader].status(GROUP).unwrap().term + 1;
     let mut late = eraftpb::Message { from: other, to: leader, term, ..eraftpb::Message::default() };
     late.set_msg_type(MessageType::MsgAppendResponse);
@@ -112,9 +116,10 @@ fn many_groups_at_rest_say_nothing_but_that_they_are_there() {
     net.sent = 0;
     net.ticks(100);
     assert_eq!(net.hosts.values().map(|host| host.log().syncs()).sum::<u64>(), syncs, "rest syncs nothing");
-    // Three stores send to two others every third tick.
+    // Each of the three stores sends to the two other stores on every third tick.
     assert!(net.sent <= 6 * 35, "{} batches in 100 ticks", net.sent);
-    // The leader of some groups dies: all of them have another within the election bound.
+    // Crash a store that leads some groups. All of these groups must have a new leader within the election
+    // time limit.
     let dead = net.leader_of(groups[0]).unwrap();
     net.crash(dead);
     net.ticks(20);

@@ -1,14 +1,16 @@
-//! States are deleted and replaced in steps, and a host may be killed after each. [`Net::turn`] checks how long a step is (CO-14).
+//! Tests that a group's state is deleted and replaced in steps, and that a host can be killed after any step.
+//! [`Net::turn`] checks the size of each step (CO-14).
 
 use eggs_consensus_core::{GroupCommit, StateStore as _};
 use eggs_machine::Batch;
 
 use super::*;
 
-/// More than a turn may delete or store.
+/// Number of rows in the test group, which is more than one turn may delete or store.
 const ROWS: u64 = 150;
 
-/// Runs `story` with a leader and a follower of a filled group: once to its end, and then once with a kill after each of its steps.
+/// Runs `story` with the leader and a follower of a populated group: first without interruption, and then
+/// once per step, killing the host after that step.
 fn with_a_kill_after_each_step(story: impl Fn(&mut Net, u64, u64)) {
     let run = |kill_at| {
         let (mut net, leader, follower) = led();
@@ -63,7 +65,8 @@ fn a_state_that_differs_from_the_leaders_is_rebuilt() {
                 net.host(follower).request_snapshot(GROUP);
                 net.settle();
             }
-            // A row too many, with a hash that fits: only the leader's hash shows it.
+            // Add a stray row and update the local hash to match, so that only a comparison with the leader's
+            // hash reveals it.
             net.crash(follower);
             let (_, state, _) = net.stores.get_mut(&follower).unwrap();
             let mut applied = state.applied(GROUP).unwrap().unwrap();

@@ -48,7 +48,8 @@ fn who_has_a_version_open_keeps_it() {
     assert_eq!(world.open, [handle]);
     let next = world.lookup(ROOT, "f");
     assert_ne!(next, node);
-    // Another program opens it, and then it is saved over once more: the second open takes what the look-up found.
+    // Another program opens it, and then it is saved over once more: the second open takes what the look-up
+    // found.
     world.open_as(next, Opening { thread: 7, ..Opening::default() }).unwrap();
     world.cluster.put(InodeId::ROOT, "f", InodeType::File);
     world.open(next).unwrap();
@@ -283,7 +284,8 @@ fn the_cluster_is_not_asked_when_a_directory_has_changed_through_this_mount() {
     assert_eq!(known(&mut world), None);
 }
 
-/// After ESTALE, the kernel looks the path up again, and finds a directory that another host has made in its place.
+/// After ESTALE, the kernel looks the path up again, and finds a directory that another host has made in its
+/// place.
 #[test]
 fn something_new_in_a_directory_that_is_gone_is_tried_once_more() {
     let mut world = World::new();
@@ -489,7 +491,8 @@ fn the_look_ups_of_a_former_process_do_not_count_against_a_new_node() {
     world.cluster = former.cluster;
     world.names.begin_incarnation(Incarnation(1));
     assert_eq!(world.open(node), Err(Errno::STALE));
-    // The kernel checks the name, finds another generation, and looks it up. Only then does it let go of the former file.
+    // The kernel checks the name, finds another generation, and looks it up. Only then does it let go of the
+    // former file.
     assert_eq!([world.lookup(ROOT, "f"), world.lookup(ROOT, "f")], [node; 2]);
     world.report(Event::Forgotten { node, count: 2 });
     let (handle, _) = world.open(node).unwrap();

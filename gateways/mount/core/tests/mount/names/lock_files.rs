@@ -1,4 +1,5 @@
-//! The holder of a lock file learns from `st_nlink` that the file was removed, in whatever order the answers have come (MT-14).
+//! The holder of a lock file learns from `st_nlink` that the file was removed, in whatever order the answers
+//! have come (MT-14).
 
 use eggs_mount_core::request::{NameInDir, Opening};
 use eggs_mount_core::{Errno, NodeId, Reply, Request};
@@ -45,7 +46,8 @@ fn links(world: &mut World, node: NodeId) -> u32 {
     shown.links
 }
 
-/// The first open of [`WRITES`] meets another file, so the kernel will look again, and the second open is not refused.
+/// The first open of [`WRITES`] meets another file, so the kernel will look again, and the second open is not
+/// refused.
 fn refuse_first_open(world: &mut World) {
     make(world);
     let former = world.lookup(ROOT, "lock");

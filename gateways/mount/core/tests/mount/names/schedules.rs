@@ -1,4 +1,5 @@
-//! Random requests of a kernel, whose calls are answered in any order, while another host changes the same names.
+//! Random requests of a kernel, whose calls are answered in any order, while another host changes the same
+//! names.
 
 use std::time::Duration;
 
@@ -155,7 +156,8 @@ proptest! {
         while let Some(id) = world.asked.keys().next().copied() {
             world.answer(id);
         }
-        // Whatever has happened, a name leads to the version that the cluster has there, and it can be opened.
+        // Whatever has happened, a name leads to the version that the cluster has there, and it can be
+        // opened.
         world.now += Duration::from_secs(10);
         for name in NAMES {
             let there = world.cluster.names.get(&super::world::place(InodeId::ROOT, name)).copied();

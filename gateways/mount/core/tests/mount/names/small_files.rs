@@ -10,8 +10,8 @@ use super::world::World;
 
 const FILES: usize = 100;
 
-/// Makes a directory whose files have `size` bytes and are not made in the order of their names, and lists it in several pages.
-/// Returns the nodes and versions in that order.
+/// Makes a directory whose files have `size` bytes and are not made in the order of their names, and lists it
+/// in several pages. Returns the nodes and versions in that order.
 fn listed(world: &mut World, name: &str, size: u64) -> Vec<(NodeId, InodeId)> {
     world.cluster.page = 30;
     let directory = world.cluster.put(InodeId::ROOT, name, Directory);

@@ -58,7 +58,8 @@ impl Cluster {
         InodeInfo { attributes, xattrs: Vec::new() }
     }
 
-    /// Another host makes something, or saves a file over: then the new version has the identity of the one before.
+    /// Another host makes something, or saves a file over: then the new version has the identity of the one
+    /// before.
     pub fn put(&mut self, directory: InodeId, name: &str, kind: InodeType) -> InodeId {
         let mut found = self.new_inode(kind);
         let inode = found.attributes.inode;

@@ -1,4 +1,5 @@
-//! Where features meet in ways that random steps do not reach: over time, at a limit, or with a program that waits.
+//! Where features meet in ways that random steps do not reach: over time, at a limit, or with a program that
+//! waits.
 
 use eggs_tests::reserve_port;
 

@@ -1,4 +1,5 @@
-//! The plain model: what each path had after each step, and the versions that S3 has shown. A size stands for its contents.
+//! The plain model: what each path had after each step, and the versions that S3 has shown. A size stands for
+//! its contents.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -64,7 +65,8 @@ pub fn parse(bucket: &str, xml: &str) -> Vec<(Version, bool)> {
 }
 
 impl Ledger {
-    /// Rules 1 and 2, for the versions that are `listed` now. The step was allowed to take those that it `ends`.
+    /// Rules 1 and 2, for the versions that are `listed` now. The step was allowed to take those that it
+    /// `ends`.
     pub fn check_kept(
         &mut self,
         listed: BTreeSet<Version>,

@@ -1,6 +1,7 @@
 //! What users do, as lines for a shell. `doors.sh` has their functions.
 //!
-//! `$a` and `$b` are paths, `$new` is a local file with new contents, `$at` an earlier instant, and `$id` a version of `$a`.
+//! `$a` and `$b` are paths, `$new` is a local file with new contents, `$at` an earlier instant, and `$id` a
+//! version of `$a`.
 
 use eggs_proto::retention::Lifetime;
 use eggs_proto::settings::Setting;
@@ -126,7 +127,8 @@ macro_rules! operations {
 }
 eggs_proto::shard_writes!(operations);
 
-/// Every door ends in these operations, so a new one does not compile until it has a verb here, or is known to need none.
+/// Every door ends in these operations, so a new one does not compile until it has a verb here, or is known
+/// to need none.
 fn verb_of(op: &Op) -> Option<Verb> {
     match op {
         Op::PutSmall | Op::LinkEden | Op::LocalMkdir => Some(Verb::Write),
