@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use eggs_backup_core::run::RunReader;
-use eggs_backup_core::{Place, files};
+use eggs_backup_core::{BackupStorage, files};
 use eggs_machine::{Batch, MemoryTable};
 use eggs_proto::limits::LEVEL;
 use eggs_proto::{GroupId, Message as _, ShardId, Time, pb};
@@ -15,14 +15,14 @@ use tokio::sync::mpsc;
 
 use crate::error::{Error, Result, blocking};
 use crate::folder::{RecordWriter, WorkFolder};
-use crate::progress::{Progress, Stage};
-use crate::read_ahead::ReadAhead;
+use crate::progress::{RestoreProgress, RestoreStage};
+use crate::read_ahead::PrefetchingPlace;
 
 /// Maximum number of records queued for the sorting thread. Each record is at most as large as one message.
 const RECORDS_WAITING_MAX: usize = 8;
 
 #[derive(Debug)]
-pub(crate) struct Backup {
+pub(crate) struct LoadedBackup {
     pub manifest: pb::BackupManifest,
     /// The registry's rows. They fit in memory, because the registry service also keeps them there.
     pub registry: MemoryTable,
@@ -31,15 +31,15 @@ pub(crate) struct Backup {
 
 /// A temporary file with the records of one group: first its base snapshot, then its part of the log.
 #[derive(Debug)]
-pub(crate) struct Spool {
+pub(crate) struct GroupSpool {
     pub group: pb::BackupGroup,
     pub path: PathBuf,
     pub bytes: u64,
 }
 
-impl Backup {
+impl LoadedBackup {
     /// Validates the manifest and reads the registry's rows.
-    pub async fn open(place: &impl Place, manifest: pb::BackupManifest) -> Result<Backup> {
+    pub async fn open(place: &impl BackupStorage, manifest: pb::BackupManifest) -> Result<LoadedBackup> {
         if manifest.level > LEVEL {
             return Err(Error::NewerLevel(manifest.level));
         }
@@ -58,7 +58,7 @@ impl Backup {
         if manifest.cluster_id[..] != contents.cluster.0[..] {
             return Err(Error::damaged("its registry is that of another cluster"));
         }
-        Ok(Backup { manifest, registry, contents })
+        Ok(LoadedBackup { manifest, registry, contents })
     }
 
     pub fn cut(&self) -> Time {
@@ -74,13 +74,13 @@ impl Backup {
     /// group.
     pub async fn spool(
         &self,
-        place: &impl Place,
+        place: &impl BackupStorage,
         folder: &Arc<WorkFolder>,
-        progress: &Progress,
-    ) -> Result<Vec<Spool>> {
+        progress: &RestoreProgress,
+    ) -> Result<Vec<GroupSpool>> {
         let bases = self.manifest.groups.iter().filter_map(|group| group.base);
         let runs: Vec<pb::BackupRun> = bases.chain(self.manifest.log.iter().copied()).collect();
-        progress.begin(Stage::Reading, self.bytes());
+        progress.begin(RestoreStage::Reading, self.bytes());
         let (sender, receiver) = mpsc::channel(RECORDS_WAITING_MAX);
         let folder = Arc::clone(folder);
         let groups = self.manifest.groups.clone();
@@ -91,12 +91,12 @@ impl Backup {
 }
 
 async fn read(
-    place: &impl Place,
+    place: &impl BackupStorage,
     runs: &[pb::BackupRun],
     records: mpsc::Sender<pb::BackupRecord>,
-    progress: &Progress,
+    progress: &RestoreProgress,
 ) -> Result {
-    let place = ReadAhead::new(place, runs, progress).await;
+    let place = PrefetchingPlace::new(place, runs, progress).await;
     for run in runs {
         let mut reader = RunReader::new(run);
         while let Some(record) = reader.next(&place).await? {
@@ -113,12 +113,12 @@ fn sort(
     folder: &WorkFolder,
     groups: Vec<pb::BackupGroup>,
     mut records: mpsc::Receiver<pb::BackupRecord>,
-) -> Result<Vec<Spool>> {
+) -> Result<Vec<GroupSpool>> {
     let mut spools = BTreeMap::new();
     for group in groups {
         let path = folder.path().join(format!("{}.records", group.group));
         let writer = RecordWriter::create(path.clone())?;
-        spools.insert(group.group, (writer, Spool { group, path, bytes: 0 }));
+        spools.insert(group.group, (writer, GroupSpool { group, path, bytes: 0 }));
     }
     while let Some(record) = records.blocking_recv() {
         let (writer, spool) =

@@ -11,7 +11,7 @@ mod hold;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use eggs_backup_core::{Listing, Place, place};
+use eggs_backup_core::{BackupStorage, PlaceListing, place};
 use eggs_client::Client;
 use eggs_client::upkeep::Upkeep;
 use eggs_daemon::CancellationToken;
@@ -21,17 +21,17 @@ use eggs_shuckle_core::backups::{self, Backups};
 use futures_util::future::LocalBoxFuture;
 
 pub use self::blocks::SpanCounts;
-use self::blocks::{BucketPlace, Spans};
-use self::hold::Hold;
-use crate::backup::Backup;
+use self::blocks::{BackupSpans, BucketPlace};
+use self::hold::DrillHold;
+use crate::backup::LoadedBackup;
 use crate::error::{Error, Result};
 use crate::folder::WorkFolder;
-use crate::progress::{Progress, Stage};
-use crate::rebuild::{NewCluster, Work, instant_after, new_cluster_id, rebuild};
+use crate::progress::{RestoreProgress, RestoreStage};
+use crate::rebuild::{NewCluster, RebuildContext, instant_after, new_cluster_id, rebuild};
 
 /// Options for a drill (a trial restore of a backup).
 #[derive(Debug, Clone)]
-pub struct Drill {
+pub struct DrillOptions {
     /// The disk or bucket whose backup is checked. If `None`, the drill checks the first disk that has a
     /// backup, and also the bucket if it has a backup.
     pub place: Option<BlockServiceId>,
@@ -45,7 +45,7 @@ pub struct Drill {
 /// Results of a drill for one place (a disk or bucket that stores backups).
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
-pub struct Drilled {
+pub struct DrillOutcome {
     pub id: BlockServiceId,
     /// Human-readable name of the disk or bucket.
     pub place: String,
@@ -59,14 +59,14 @@ pub struct Drilled {
     pub problems: Vec<String>,
 }
 
-struct Run<'a> {
-    drill: &'a Drill,
+struct DrillRun<'a> {
+    drill: &'a DrillOptions,
     client: &'a Client,
-    progress: &'a Progress,
+    progress: &'a RestoreProgress,
     stop: &'a CancellationToken,
 }
 
-impl Drill {
+impl DrillOptions {
     /// Runs the drill and records its result in the cluster. `client` must have the cluster secret. If `stop`
     /// is cancelled, the drill cleans up and returns.
     ///
@@ -76,9 +76,9 @@ impl Drill {
     pub fn run<'a>(
         &'a self,
         client: &'a Client,
-        progress: &'a Progress,
+        progress: &'a RestoreProgress,
         stop: &'a CancellationToken,
-    ) -> LocalBoxFuture<'a, Result<Vec<Drilled>>> {
+    ) -> LocalBoxFuture<'a, Result<Vec<DrillOutcome>>> {
         Box::pin(async move {
             // Check for the secret first. Otherwise a good backup would be reported as unreadable.
             if !Upkeep::new(client).has_secret() {
@@ -87,10 +87,10 @@ impl Drill {
             // Fail early if there is no backup, to avoid a needless wait. The places are chosen again later,
             // because the janitor may abandon a place until it has acknowledged the hold.
             self.places(&client.cluster_map().await?)?;
-            progress.begin(Stage::Holding, 0);
-            let hold = Hold::take(client).await?;
+            progress.begin(RestoreStage::Holding, 0);
+            let hold = DrillHold::take(client).await?;
             let stop = stop.child_token();
-            let run = Run { drill: self, client, progress, stop: &stop };
+            let run = DrillRun { drill: self, client, progress, stop: &stop };
             match run.while_held(&hold).await {
                 Ok(drilled) => hold.end(result(&drilled)).await.map(|()| drilled),
                 // Do not release the hold: any hold that the cluster has now belongs to another drill.
@@ -125,8 +125,8 @@ impl Drill {
     }
 }
 
-impl Run<'_> {
-    async fn while_held(&self, hold: &Hold<'_>) -> Result<Vec<Drilled>> {
+impl DrillRun<'_> {
+    async fn while_held(&self, hold: &DrillHold<'_>) -> Result<Vec<DrillOutcome>> {
         let mut drilling = Box::pin(self.all_places(hold));
         let error = tokio::select! {
             drilled = &mut drilling => return drilled,
@@ -137,11 +137,11 @@ impl Run<'_> {
         Err(error)
     }
 
-    async fn all_places(&self, hold: &Hold<'_>) -> Result<Vec<Drilled>> {
+    async fn all_places(&self, hold: &DrillHold<'_>) -> Result<Vec<DrillOutcome>> {
         let map = self.unless_stopped(hold.until_obeyed()).await?;
         let mut all = Vec::new();
         for place in self.drill.places(&map)? {
-            let mut drilled = Drilled { id: place.id, place: place.name(), ..Drilled::default() };
+            let mut drilled = DrillOutcome { id: place.id, place: place.name(), ..DrillOutcome::default() };
             match self.one_place(&place, &mut drilled).await {
                 Err(error @ (Error::Damaged(_) | Error::Unread(_))) => {
                     drilled.problems.push(error.to_string());
@@ -157,10 +157,10 @@ impl Run<'_> {
         Ok(all)
     }
 
-    async fn one_place(&self, place: &backups::Place, drilled: &mut Drilled) -> Result {
+    async fn one_place(&self, place: &backups::Place, drilled: &mut DrillOutcome) -> Result {
         let upkeep = Upkeep::new(self.client);
         let files = upkeep.backup_place(place.id);
-        self.progress.begin(Stage::Searching, 0);
+        self.progress.begin(RestoreStage::Searching, 0);
         let manifest = self.unless_stopped(newest(&files, self.client.cluster_id())).await?;
         drilled.cut = Time(manifest.cut);
         let bucket = BucketPlace { id: place.id, complete_at: Time(manifest.complete_at) };
@@ -172,11 +172,11 @@ impl Run<'_> {
             newer: None,
             is_read_only: false,
         };
-        let backup = Arc::new(self.unless_stopped(Backup::open(&files, manifest)).await?);
+        let backup = Arc::new(self.unless_stopped(LoadedBackup::open(&files, manifest)).await?);
         let folder = WorkFolder::create(scratch_path(&self.drill.scratch, new.id))?;
-        let spans = Arc::new(Spans::new(&folder, place.is_bucket.then_some(bucket)));
+        let spans = Arc::new(BackupSpans::new(&folder, place.is_bucket.then_some(bucket)));
         let noted = Arc::clone(&spans);
-        let work = Work {
+        let work = RebuildContext {
             folder: Arc::clone(&folder),
             inspect: Arc::new(move |shard, view| noted.note_shard(shard, view)),
             progress: self.progress.clone(),
@@ -208,8 +208,8 @@ fn scratch_path(scratch: &Path, copy: ClusterId) -> PathBuf {
 }
 
 /// Returns the newest manifest that contains a backup of `cluster`.
-async fn newest(place: &impl Place, cluster: ClusterId) -> Result<pb::BackupManifest> {
-    for number in Listing::read(place).await?.manifests().into_iter().rev() {
+async fn newest(place: &impl BackupStorage, cluster: ClusterId) -> Result<pb::BackupManifest> {
+    for number in PlaceListing::read(place).await?.manifests().into_iter().rev() {
         let manifest = place::read_manifest(place, number).await?;
         if manifest.cut != 0 && manifest.cluster_id[..] == cluster.0[..] {
             return Ok(manifest);
@@ -220,9 +220,9 @@ async fn newest(place: &impl Place, cluster: ClusterId) -> Result<pb::BackupMani
 
 /// Selects the single result that the registry stores: the first failure, or the last result if all places
 /// passed.
-fn result(all: &[Drilled]) -> pb::BackupDrill {
+fn result(all: &[DrillOutcome]) -> pb::BackupDrill {
     let failed = all.iter().find(|drilled| !drilled.problems.is_empty());
-    let result = |drilled: &Drilled| pb::BackupDrill {
+    let result = |drilled: &DrillOutcome| pb::BackupDrill {
         ended_at: 0,
         block_service: drilled.id.0,
         cut: drilled.cut.0,

@@ -17,7 +17,7 @@ use eggs_proto::limits::{LEVEL, RESTORES_MAX};
 use eggs_proto::text::{size, utc_minute};
 use eggs_proto::{BlockServiceId, Time};
 
-use crate::restore::Line;
+use crate::restore::BackupLine;
 
 pub(crate) type Result<T = (), E = Error> = std::result::Result<T, E>;
 
@@ -70,8 +70,8 @@ pub enum Error {
     NoneThatOld(Time),
     #[error("no backup can be used: {0}")]
     AllDamaged(String),
-    #[error("{}. Choose one with --line N; --read-only lets you look at each first", Line::summary(.0))]
-    SeveralLines(Vec<Line>),
+    #[error("{}. Choose one with --line N; --read-only lets you look at each first", BackupLine::summary(.0))]
+    SeveralLines(Vec<BackupLine>),
     #[error("there is no such line: {0} found")]
     NoSuchLine(usize),
     #[error("{}: a read-only restore needs an empty or new --data directory, outside the disks", .0.display())]

@@ -34,7 +34,7 @@ impl WorkFolder {
     }
 
     /// Fails if the folder's file system has fewer than `needed` bytes free.
-    pub fn check_room(&self, needed: u64) -> Result {
+    pub fn check_free_space(&self, needed: u64) -> Result {
         let (free, _) = free_and_capacity(&self.path).map_err(about(&self.path))?;
         if free >= needed {
             return Ok(());

@@ -20,7 +20,10 @@ mod rebuild;
 mod restore;
 mod scratch;
 
-pub use drill::{Drill, Drilled, SpanCounts};
+pub use drill::{DrillOptions, DrillOutcome, SpanCounts};
 pub use error::Error;
-pub use progress::{Counts, Progress, Stage};
-pub use restore::{GivenDisk, Line, Note, PACKAGED_DATA, Plan, Prepared, Restore, Unreadable};
+pub use progress::{RestoreCounts, RestoreProgress, RestoreStage};
+pub use restore::{
+    BackupLine, GivenDisk, PACKAGED_DATA, PreparedRestore, RestoreNote, RestoreOptions, RestorePlan,
+    UnreadableFiles,
+};

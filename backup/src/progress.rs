@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 
 /// The current stage of a restore or a drill. The stage determines the unit in which progress is counted.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Stage {
+pub enum RestoreStage {
     /// Searching for backups.
     #[default]
     Searching,
@@ -28,8 +28,8 @@ pub enum Stage {
 
 /// The current stage of a restore or a drill, and the progress within that stage.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Counts {
-    pub stage: Stage,
+pub struct RestoreCounts {
+    pub stage: RestoreStage,
     pub done: u64,
     /// Total amount of work in this stage, or 0 if unknown.
     pub total: u64,
@@ -37,15 +37,15 @@ pub struct Counts {
 
 /// A handle to the progress of a restore or a drill. Clones share the same counters.
 #[derive(Debug, Clone, Default)]
-pub struct Progress(Arc<Mutex<Counts>>);
+pub struct RestoreProgress(Arc<Mutex<RestoreCounts>>);
 
-impl Progress {
-    pub fn counts(&self) -> Counts {
+impl RestoreProgress {
+    pub fn counts(&self) -> RestoreCounts {
         *self.0.lock()
     }
 
-    pub(crate) fn begin(&self, stage: Stage, total: u64) {
-        *self.0.lock() = Counts { stage, done: 0, total };
+    pub(crate) fn begin(&self, stage: RestoreStage, total: u64) {
+        *self.0.lock() = RestoreCounts { stage, done: 0, total };
     }
 
     pub(crate) fn add(&self, done: u64) {

@@ -9,8 +9,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use eggs_backup_core::Place;
-use eggs_backup_core::replay::Replay;
+use eggs_backup_core::BackupStorage;
+use eggs_backup_core::replay::GroupReplay;
 use eggs_consensus::{NewStore, Options};
 use eggs_crossdir::CrossdirMachine;
 use eggs_daemon::{CancellationToken, DataDirectory};
@@ -22,11 +22,11 @@ use eggs_shuckle_core::kind_name;
 use eggs_shuckle_core::restored::{self, Restored};
 use parking_lot::Mutex;
 
-use crate::backup::{Backup, Spool};
+use crate::backup::{GroupSpool, LoadedBackup};
 use crate::error::{Error, Result, about, blocking};
 use crate::folder::{RecordReader, WorkFolder};
-use crate::progress::{Progress, Stage};
-use crate::scratch::{Budget, ScratchTable};
+use crate::progress::{RestoreProgress, RestoreStage};
+use crate::scratch::{ScratchBudget, ScratchTable};
 
 /// Memory budget for the rows of all groups that are being replayed.
 const ROWS_BYTES_MAX: usize = 512 << 20;
@@ -45,7 +45,7 @@ const SPARE_BYTES: u64 = 256 << 20;
 pub(crate) const HOST: &str = "host-1";
 
 /// A callback that inspects the rows of a shard as of the backup's cut. Several threads call it concurrently.
-pub(crate) type Inspect = Arc<dyn Fn(ShardId, &dyn Table) -> Result + Send + Sync>;
+pub(crate) type ShardInspector = Arc<dyn Fn(ShardId, &dyn Table) -> Result + Send + Sync>;
 
 /// The properties in which the new cluster differs from the cluster that was backed up.
 #[derive(Debug, Clone, Copy)]
@@ -64,14 +64,14 @@ pub(crate) struct NewCluster {
 
 /// The folder in which a rebuild works, and the handles through which the caller observes and cancels it.
 #[derive(Clone)]
-pub(crate) struct Work {
+pub(crate) struct RebuildContext {
     pub folder: Arc<WorkFolder>,
-    pub inspect: Inspect,
-    pub progress: Progress,
+    pub inspect: ShardInspector,
+    pub progress: RestoreProgress,
     pub stop: CancellationToken,
 }
 
-struct Store {
+struct RebuiltStore {
     kind: StoreKind,
     files: NewStore,
     directory: DataDirectory,
@@ -79,15 +79,15 @@ struct Store {
 
 /// State shared by the replay threads.
 struct Replays<'a> {
-    work: &'a Work,
+    work: &'a RebuildContext,
     new: NewCluster,
     cut: Time,
     restores_of_backup: u32,
-    shards: &'a Store,
-    crossdir: &'a Store,
+    shards: &'a RebuiltStore,
+    crossdir: &'a RebuiltStore,
     /// Groups that have not been replayed yet, sorted so that the largest is popped first.
-    waiting: Mutex<Vec<Spool>>,
-    budget: Budget,
+    waiting: Mutex<Vec<GroupSpool>>,
+    budget: ScratchBudget,
     row_bytes: AtomicU64,
     skipped_blocks: Mutex<Vec<pb::BlockIdRange>>,
 }
@@ -109,23 +109,33 @@ pub(crate) fn instant_after<'a>(manifests: impl IntoIterator<Item = &'a pb::Back
 
 /// Writes the stores `shuckle`, `shard` and `crossdir` durably into the work folder. All worker threads have
 /// exited when this function returns.
-pub(crate) async fn rebuild(place: &impl Place, backup: &Arc<Backup>, new: NewCluster, work: Work) -> Result {
+pub(crate) async fn rebuild(
+    place: &impl BackupStorage,
+    backup: &Arc<LoadedBackup>,
+    new: NewCluster,
+    work: RebuildContext,
+) -> Result {
     eggs_daemon::descriptors::raise_limit();
-    work.folder.check_room(backup.bytes().saturating_mul(WORK_FACTOR).saturating_add(SPARE_BYTES))?;
+    work.folder.check_free_space(backup.bytes().saturating_mul(WORK_FACTOR).saturating_add(SPARE_BYTES))?;
     let spooled = work.stop.run_until_cancelled(backup.spool(place, &work.folder, &work.progress)).await;
     let spools = spooled.ok_or(Error::Stopped)??;
-    let work = Work { stop: work.stop.child_token(), ..work };
+    let work = RebuildContext { stop: work.stop.child_token(), ..work };
     let _stops_threads = work.stop.clone().drop_guard();
     let backup = Arc::clone(backup);
     blocking(move || write_stores(&backup, spools, new, &work)).await
 }
 
-fn write_stores(backup: &Backup, mut spools: Vec<Spool>, new: NewCluster, work: &Work) -> Result {
-    let begin = |kind| Store::begin(work.folder.path(), kind, new.id, backup.manifest.level);
+fn write_stores(
+    backup: &LoadedBackup,
+    mut spools: Vec<GroupSpool>,
+    new: NewCluster,
+    work: &RebuildContext,
+) -> Result {
+    let begin = |kind| RebuiltStore::begin(work.folder.path(), kind, new.id, backup.manifest.level);
     let stores =
         [begin(StoreKind::StoreShuckle)?, begin(StoreKind::StoreShard)?, begin(StoreKind::StoreCrossdir)?];
     let [registry, shards, crossdir] = &stores;
-    work.progress.begin(Stage::Replaying, spools.iter().map(|spool| spool.bytes).sum());
+    work.progress.begin(RestoreStage::Replaying, spools.iter().map(|spool| spool.bytes).sum());
     spools.sort_by_key(|spool| spool.bytes);
     let threads = std::thread::available_parallelism().map_or(1, NonZero::get).min(THREADS_MAX);
     let replays = Replays {
@@ -136,7 +146,7 @@ fn write_stores(backup: &Backup, mut spools: Vec<Spool>, new: NewCluster, work: 
         shards,
         crossdir,
         waiting: Mutex::new(spools),
-        budget: Budget::new(ROWS_BYTES_MAX, threads),
+        budget: ScratchBudget::new(ROWS_BYTES_MAX, threads),
         row_bytes: AtomicU64::new(0),
         skipped_blocks: Mutex::default(),
     };
@@ -158,11 +168,11 @@ fn write_stores(backup: &Backup, mut spools: Vec<Spool>, new: NewCluster, work: 
 
     let row_bytes = replays.row_bytes.into_inner();
     stores.into_iter().try_for_each(|store| store.files.finish())?;
-    work.folder.check_room(row_bytes.saturating_mul(STATE_FACTOR).saturating_add(SPARE_BYTES))
+    work.folder.check_free_space(row_bytes.saturating_mul(STATE_FACTOR).saturating_add(SPARE_BYTES))
 }
 
-impl Store {
-    fn begin(folder: &Path, kind: StoreKind, cluster: ClusterId, level: u32) -> Result<Store> {
+impl RebuiltStore {
+    fn begin(folder: &Path, kind: StoreKind, cluster: ClusterId, level: u32) -> Result<RebuiltStore> {
         let name = kind_name(kind);
         let path = folder.join(name);
         let mut directory = DataDirectory::open(&path, name)?;
@@ -170,7 +180,7 @@ impl Store {
         directory.close_below(level)?;
         let store = directory.store();
         let options = Options { name, directory: path, store, lease: false, snapshot_bytes_per_second: 0 };
-        Ok(Store { kind, files: NewStore::begin(options)?, directory })
+        Ok(RebuiltStore { kind, files: NewStore::begin(options)?, directory })
     }
 }
 
@@ -206,9 +216,9 @@ impl Replays<'_> {
         }
     }
 
-    fn replay<M: Machine>(&self, machine: M, spool: Spool, store: &Store) -> Result {
+    fn replay<M: Machine>(&self, machine: M, spool: GroupSpool, store: &RebuiltStore) -> Result {
         let table = ScratchTable::new(&self.budget, spool.path.with_extension("rows"));
-        let mut replay = Replay::new(machine, table, &spool.group, self.cut)?;
+        let mut replay = GroupReplay::new(machine, table, &spool.group, self.cut)?;
         let mut records = RecordReader::open(spool.path)?;
         while let Some(([], encoded)) = records.read()? {
             if self.work.stop.is_cancelled() {

@@ -12,7 +12,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use bytes::Bytes;
-use eggs_backup_core::replay::State;
+use eggs_backup_core::replay::ReplayTable;
 use eggs_machine::on_sled::SledTable;
 use eggs_machine::table::page_under;
 use eggs_machine::{Batch, MemoryTable, Row, Table, TableError};
@@ -25,7 +25,7 @@ const CACHE_BYTES: u64 = 32 << 20;
 /// The memory budget shared by the rows of all scratch tables. Together, the tables hold less than twice
 /// `bytes_max`.
 #[derive(Debug)]
-pub(crate) struct Budget {
+pub(crate) struct ScratchBudget {
     bytes_max: usize,
     /// Maximum number of tables that exist at the same time.
     tables: usize,
@@ -34,9 +34,9 @@ pub(crate) struct Budget {
     failure: OnceLock<String>,
 }
 
-impl Budget {
-    pub fn new(bytes_max: usize, tables: usize) -> Budget {
-        Budget { bytes_max, tables, held: AtomicUsize::new(0), failure: OnceLock::new() }
+impl ScratchBudget {
+    pub fn new(bytes_max: usize, tables: usize) -> ScratchBudget {
+        ScratchBudget { bytes_max, tables, held: AtomicUsize::new(0), failure: OnceLock::new() }
     }
 
     pub fn failure(&self) -> Option<&str> {
@@ -50,7 +50,7 @@ impl Budget {
 
 #[derive(Debug)]
 pub(crate) struct ScratchTable<'a> {
-    budget: &'a Budget,
+    budget: &'a ScratchBudget,
     /// Path of the sled database, which is created when rows first spill to disk.
     path: PathBuf,
     /// Changes that have not been spilled to the database yet. A `None` value marks the deletion of a row in
@@ -58,18 +58,18 @@ pub(crate) struct ScratchTable<'a> {
     recent: BTreeMap<Bytes, Option<Bytes>>,
     /// Number of bytes that this table has charged to the budget.
     held: usize,
-    stored: Option<Stored>,
+    stored: Option<SpilledRows>,
 }
 
 #[derive(Debug)]
-struct Stored {
+struct SpilledRows {
     table: SledTable,
     /// The temporary database. Dropping it removes its files.
     db: sled::Db,
 }
 
 impl<'a> ScratchTable<'a> {
-    pub fn new(budget: &'a Budget, path: PathBuf) -> ScratchTable<'a> {
+    pub fn new(budget: &'a ScratchBudget, path: PathBuf) -> ScratchTable<'a> {
         ScratchTable { budget, path, recent: BTreeMap::new(), held: 0, stored: None }
     }
 
@@ -87,7 +87,7 @@ impl<'a> ScratchTable<'a> {
     /// Returns whether this table should spill to disk. A table that uses less than its share of the budget
     /// does not spill, because a larger table will free memory instead.
     fn is_too_large(&self) -> bool {
-        let Budget { bytes_max, tables, held, .. } = self.budget;
+        let ScratchBudget { bytes_max, tables, held, .. } = self.budget;
         held.load(Relaxed) > *bytes_max && self.held >= bytes_max / tables
     }
 
@@ -96,9 +96,9 @@ impl<'a> ScratchTable<'a> {
         if self.stored.is_none() {
             let db =
                 sled::Config::new().path(&self.path).temporary(true).cache_capacity(CACHE_BYTES).open()?;
-            self.stored = Some(Stored { table: SledTable::new((*db).clone(), 0), db });
+            self.stored = Some(SpilledRows { table: SledTable::new((*db).clone(), 0), db });
         }
-        let Some(Stored { table, db }) = &self.stored else { return Ok(()) };
+        let Some(SpilledRows { table, db }) = &self.stored else { return Ok(()) };
         for change in std::mem::take(&mut self.recent) {
             for (key, value) in table.stage(Batch { changes: vec![change] }) {
                 match value {
@@ -135,7 +135,7 @@ impl Table for ScratchTable<'_> {
     }
 }
 
-impl State for ScratchTable<'_> {
+impl ReplayTable for ScratchTable<'_> {
     fn commit(&mut self, batch: Batch) -> Result<(), TableError> {
         let mut held = self.held;
         for (key, value) in batch.changes {
@@ -179,10 +179,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_table_that_outgrows_its_budget_has_the_same_rows() {
+    fn table_keeps_its_rows_after_spilling_to_disk() {
         const BYTES_MAX: usize = 40 * ROW_BYTES;
         let folder = tempfile::tempdir().unwrap();
-        let budget = Budget::new(BYTES_MAX, 1);
+        let budget = ScratchBudget::new(BYTES_MAX, 1);
         let mut table = ScratchTable::new(&budget, folder.path().join("rows"));
         let mut model = MemoryTable::default();
         let key_of = |number: u32| Bytes::from(format!("{:03}", number % 211));

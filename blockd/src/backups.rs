@@ -5,7 +5,7 @@
 use std::time::Instant;
 
 use bytes::Bytes;
-use eggs_backup_core::files::{FILE_BYTES_MAX, Name};
+use eggs_backup_core::files::{BackupFileName, FILE_BYTES_MAX};
 use eggs_backup_core::place::DELETE_MAX;
 use eggs_proto::pb::backup_files_request::Op;
 use eggs_proto::{BlockError, pb};
@@ -30,16 +30,17 @@ pub(crate) enum Put {
 /// A request whose names and sizes are valid.
 #[derive(Debug)]
 enum Request {
-    Put(Name, Bytes),
-    Get(Name),
+    Put(BackupFileName, Bytes),
+    Get(BackupFileName),
     List { page: String },
-    Delete(Vec<Name>),
+    Delete(Vec<BackupFileName>),
 }
 
 impl Request {
     fn parse(op: Option<Op>) -> Result<Request, Refusal> {
         let malformed = |what: &str| Refusal::new(BlockError::Malformed, what);
-        let name = |text: &str| Name::parse(text).ok_or_else(|| malformed("backups have no such name"));
+        let name =
+            |text: &str| BackupFileName::parse(text).ok_or_else(|| malformed("backups have no such name"));
         match op.ok_or_else(|| malformed("no operation"))? {
             Op::Put(file) if file.data.len() > FILE_BYTES_MAX => Err(malformed("the file is too long")),
             Op::Put(file) if crc32fast::hash(&file.data) != file.crc => {
@@ -76,8 +77,8 @@ impl Service {
         let disk = self.disk(sent.block_service)?;
         let store = disk.store()?;
         let slot = match request {
-            Request::Put(..) | Request::Delete(_) => self.write_place(&disk).await?,
-            Request::Get(_) | Request::List { .. } => self.read_place(&disk).await?,
+            Request::Put(..) | Request::Delete(_) => self.acquire_write_slot(&disk).await?,
+            Request::Get(_) | Request::List { .. } => self.acquire_read_slot(&disk).await?,
         };
         let what = || format!("disk {}", disk.path().display());
         let prefix = what();
@@ -101,7 +102,7 @@ fn on_disk(store: &Store, request: Request) -> Result<pb::BackupFilesReply, Stor
         Request::Get(name) => reply.data = store.get_backup(name)?,
         Request::List { page } => {
             // A page is named by the last name before it.
-            let after = Name::parse(&page);
+            let after = BackupFileName::parse(&page);
             if after.is_none() && !page.is_empty() {
                 return Err(BlockError::Malformed.into());
             }

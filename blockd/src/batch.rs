@@ -201,8 +201,8 @@ impl Service {
             Work::Read | Work::Write => None,
         };
         let place = match kind {
-            Work::Write => self.write_place(&disk).await?,
-            Work::Read | Work::Check => self.read_place(&disk).await?,
+            Work::Write => self.acquire_write_slot(&disk).await?,
+            Work::Read | Work::Check => self.acquire_read_slot(&disk).await?,
         };
         let path = disk.path().display().to_string();
         let task = tokio::task::spawn_blocking(move || {

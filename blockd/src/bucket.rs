@@ -34,8 +34,8 @@ pub(crate) use self::coding::Coding;
 use self::coding::Encoder;
 use self::identity::Unusable;
 pub(crate) use self::key::BucketKey;
-use self::watch::Expected;
-pub(crate) use self::watch::LOOK_EVERY;
+use self::watch::ExpectedIdentity;
+pub(crate) use self::watch::POLL_INTERVAL;
 use crate::disk::Refusal;
 use crate::limits::{
     BUCKET_REQUESTS_MAX, BUCKET_UPLOADS_BYTES_MAX, CHECK_REQUEST_MAX, REFUSED_PAUSE, SILENCE_MAX, WAIT_MAX,
@@ -54,7 +54,7 @@ type Answer<T> = Result<T, Refusal>;
 pub(crate) struct Bucket {
     objects: eggs_cloud::Bucket,
     identity: OnceLock<Identity>,
-    expected: OnceLock<Expected>,
+    expected: OnceLock<ExpectedIdentity>,
     /// Known once the object `identity` was read.
     coding: OnceLock<Coding>,
     registry: OnceLock<Registry>,
@@ -218,7 +218,7 @@ impl Bucket {
         match upload.finish_new().await {
             // BL-4.
             Err(error) if error.kind() == ErrorKind::Exists => {
-                return Err(self.dispute(admission.block.0).await);
+                return Err(self.record_conflict(admission.block.0).await);
             }
             stored => stored.map_err(|error| self.failure(&error))?,
         }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use eggs_blockd_core::Identity;
 use eggs_blockd_core::admission::Space;
 use eggs_blockd_core::write_health::WriteHealth;
-use eggs_daemon::device::Storage;
+use eggs_daemon::device::BackingStorage;
 use eggs_proto::{BlockError, BlockServiceId, ClusterId, ServiceError, mac, pb};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -27,7 +27,7 @@ mod takeover;
 mod vacancy;
 mod writes;
 
-pub(crate) use vacancy::Asker;
+pub(crate) use vacancy::QueryingProcess;
 pub use vacancy::Vacant;
 
 /// The settings of a disk.
@@ -73,7 +73,7 @@ pub struct Disk {
     config: DiskConfig,
     cluster: ClusterId,
     ids: Ids,
-    state: Mutex<State>,
+    state: Mutex<DiskRuntimeState>,
     pub writes: Arc<Semaphore>,
     pub reads: Arc<Semaphore>,
     pub checks: Arc<Semaphore>,
@@ -82,7 +82,7 @@ pub struct Disk {
 }
 
 #[derive(Debug)]
-struct State {
+struct DiskRuntimeState {
     store: Result<Arc<Store>, String>,
     /// The disk's id and key, once they are known. A lost disk keeps them.
     known: Option<(BlockServiceId, mac::Key)>,
@@ -93,14 +93,14 @@ struct State {
     /// The reason why the last attempt to take over the foreign disk failed.
     not_taken_over: Option<String>,
     /// Whether the last check failed because this process ran out of file descriptors or memory.
-    blind: bool,
+    out_of_resources: bool,
     /// Whether the disk was closed. A closed disk is not served again, whatever the checks find.
     closed: bool,
     /// Start time of the disk check in progress.
-    looking_since: Option<Instant>,
-    refused: Option<Refused>,
+    checking_since: Option<Instant>,
+    refused: Option<ClusterRejection>,
     /// The storage below the disk when it was last opened.
-    storage: Storage,
+    storage: BackingStorage,
     space: Space,
     totals: Totals,
     read_only: bool,
@@ -109,7 +109,7 @@ struct State {
 
 /// The cluster's rejection of this process as the server of a disk.
 #[derive(Debug)]
-struct Refused {
+struct ClusterRejection {
     why: String,
     /// The time at which the cluster is asked again.
     until: Instant,
@@ -147,18 +147,18 @@ impl Disk {
         Disk {
             cluster,
             ids,
-            state: Mutex::new(State {
+            state: Mutex::new(DiskRuntimeState {
                 store: Err("it is being opened".to_owned()),
                 known: None,
                 missed: None,
                 is_foreign: false,
                 not_taken_over: None,
-                blind: false,
+                out_of_resources: false,
                 closed: false,
                 // Prevent other checks of the disk until it has been opened.
-                looking_since: Some(Instant::now()),
+                checking_since: Some(Instant::now()),
                 refused: None,
-                storage: Storage::default(),
+                storage: BackingStorage::default(),
                 space: Space::default(),
                 totals: Totals::default(),
                 read_only: false,
@@ -188,32 +188,32 @@ impl Disk {
                 self.lose(&why);
             }
         }
-        self.looked();
+        self.end_check();
         error
     }
 
     /// Returns whether the disk is being checked or scanned, which may take a long time even on a healthy
     /// disk.
     pub fn is_looked_at(&self) -> bool {
-        self.state.lock().looking_since.is_some()
+        self.state.lock().checking_since.is_some()
     }
 
     /// Begins a check. Returns false if a check is already in progress.
-    fn begin_to_look(&self) -> bool {
+    fn begin_check(&self) -> bool {
         let mut state = self.state.lock();
-        let free = state.looking_since.is_none();
-        state.looking_since.get_or_insert_with(Instant::now);
+        let free = state.checking_since.is_none();
+        state.checking_since.get_or_insert_with(Instant::now);
         free
     }
 
-    fn looked(&self) {
+    fn end_check(&self) {
         self.config.options.progress.end();
-        self.state.lock().looking_since = None;
+        self.state.lock().checking_since = None;
     }
 
     /// Starts serving the disk, unless it was closed while it was being opened.
     fn serve(&self, store: &Arc<Store>) {
-        let storage = Storage::of(self.path());
+        let storage = BackingStorage::of(self.path());
         {
             let mut state = self.state.lock();
             if state.closed {
@@ -222,17 +222,17 @@ impl Disk {
             (state.store, state.missed) = (Ok(Arc::clone(store)), None);
             state.storage = storage;
         }
-        self.look_at(store);
+        self.check_store(store);
     }
 
     /// Opens the disk, retrying while the failure is caused by a resource shortage in the process rather than
     /// by the disk (BL-12).
     fn open_when_possible(&self) -> Result<Arc<Store>, OpenError> {
-        let mut told = false;
+        let mut logged = false;
         loop {
             match self.open_or_format() {
                 Err(error) if error.problem.is_shortage() && !self.state.lock().closed => {
-                    if !std::mem::replace(&mut told, true) {
+                    if !std::mem::replace(&mut logged, true) {
                         let why = error.problem.to_string();
                         tracing::warn!(path = %self.path().display(), why, "disk cannot be opened for now");
                     }
@@ -352,7 +352,7 @@ impl Disk {
     }
 
     /// Returns the storage that was below the disk when it was last opened.
-    pub(crate) fn storage(&self) -> Storage {
+    pub(crate) fn storage(&self) -> BackingStorage {
         self.state.lock().storage.clone()
     }
 
@@ -389,7 +389,7 @@ impl Disk {
         };
         match &state.store {
             Err(why) => lost(why),
-            Ok(_) if let Some(Refused { why, .. }) = &state.refused => lost(why),
+            Ok(_) if let Some(ClusterRejection { why, .. }) = &state.refused => lost(why),
             Ok(store) if let Some(why) = self.hangs(&state, store) => lost(why),
             Ok(store) => Ok(Arc::clone(store)),
         }
@@ -401,7 +401,7 @@ impl Disk {
         if state.refused.is_none() {
             tracing::error!(path = %self.path().display(), why, "disk is refused by the cluster, and not served");
         }
-        state.refused = Some(Refused { why: why.to_owned(), until: Instant::now() + REFUSED_PAUSE });
+        state.refused = Some(ClusterRejection { why: why.to_owned(), until: Instant::now() + REFUSED_PAUSE });
     }
 
     /// Records that the cluster accepts the disk.
@@ -447,33 +447,33 @@ impl Disk {
     /// Checks whether the disk is still present, or has come back. This function may block. Only one check
     /// runs at a time.
     pub fn look(&self) {
-        if !self.begin_to_look() {
+        if !self.begin_check() {
             return;
         }
         let current = self.state.lock().store.clone();
         match current {
-            Ok(store) if !store.is_outdated() => self.look_at(&store),
-            _ => self.look_for(),
+            Ok(store) if !store.is_outdated() => self.check_store(&store),
+            _ => self.try_reopen(),
         }
-        self.looked();
+        self.end_check();
     }
 
-    fn look_at(&self, store: &Arc<Store>) {
+    fn check_store(&self, store: &Arc<Store>) {
         match store.check() {
             Err(CheckError::Lost(why)) => self.lose(&why),
             Err(CheckError::Blind(error)) => {
-                if !std::mem::replace(&mut self.state.lock().blind, true) {
+                if !std::mem::replace(&mut self.state.lock().out_of_resources, true) {
                     tracing::warn!(path = %self.path().display(), %error, "disk cannot be looked at for now");
                 }
             }
             Ok(()) => {
-                self.look_at_writes(store);
+                self.check_writes(store);
                 // Query the disk before locking the state, because other threads wait for that lock.
                 let space = store.space();
                 let totals = store.totals();
                 let read_only = store.is_read_only() || store.mounted_read_only();
                 let mut state = self.state.lock();
-                (state.totals, state.read_only, state.blind) = (totals, read_only, false);
+                (state.totals, state.read_only, state.out_of_resources) = (totals, read_only, false);
                 if let Ok(space) = space {
                     state.space = space;
                 }
@@ -481,7 +481,7 @@ impl Disk {
         }
     }
 
-    fn look_for(&self) {
+    fn try_reopen(&self) {
         match self.open_existing() {
             Ok(store) => {
                 self.serve(&store);
@@ -555,14 +555,14 @@ impl Disk {
     }
 
     /// Returns the disk's id and key while it is being opened and is responsive.
-    fn opening(&self, state: &State) -> Option<(BlockServiceId, mac::Key)> {
+    fn opening(&self, state: &DiskRuntimeState) -> Option<(BlockServiceId, mac::Key)> {
         let opening = self.config.options.progress.opening(self.underway_max());
         opening.filter(|_| state.store.is_err() && !state.closed)
     }
 
     /// Returns a description of the problem if a check, write or sync has been running for too long.
-    fn hangs(&self, state: &State, store: &Store) -> Option<&'static str> {
-        if state.looking_since.is_some_and(|since| since.elapsed() > CHECK_MAX) {
+    fn hangs(&self, state: &DiskRuntimeState, store: &Store) -> Option<&'static str> {
+        if state.checking_since.is_some_and(|since| since.elapsed() > CHECK_MAX) {
             return Some("it does not answer");
         }
         (store.underway() > self.underway_max()).then_some("it does not come to the end of a write")

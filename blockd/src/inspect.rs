@@ -56,11 +56,11 @@ fn known(path: &Path, identity: &Identity) -> BTreeMap<(u32, u32), (BlockId, Loc
         let mut bytes = Vec::new();
         io::Read::read_to_end(&mut io::Read::take(file, JOURNAL_BYTES_MAX), &mut bytes).map(|_| bytes)
     });
-    let mut told = Recovery::default();
+    let mut recovery = Recovery::default();
     let read =
-        bytes.ok().and_then(|bytes| journal::read(&bytes, identity.service, |entry| told.apply(entry)));
+        bytes.ok().and_then(|bytes| journal::read(&bytes, identity.service, |entry| recovery.apply(entry)));
     match read {
-        Some(journal::End::At(_)) => told
+        Some(journal::End::At(_)) => recovery
             .index
             .blocks()
             .map(|(block, place)| ((place.segment, place.offset), (block, place)))
@@ -74,7 +74,7 @@ fn known(path: &Path, identity: &Identity) -> BTreeMap<(u32, u32), (BlockId, Loc
 ///
 /// # Errors
 /// Fails if the disk cannot be read at all, or if `on_block` fails.
-pub fn inspect(path: &Path, mut tell: impl FnMut(InspectedBlock) -> io::Result<()>) -> io::Result<()> {
+pub fn inspect(path: &Path, mut on_block: impl FnMut(InspectedBlock) -> io::Result<()>) -> io::Result<()> {
     let identity = identity(path)?;
     let mut unseen = known(path, &identity);
     let folder = std::fs::File::open(path.join("segments")).map_err(|error| {
@@ -97,7 +97,7 @@ pub fn inspect(path: &Path, mut tell: impl FnMut(InspectedBlock) -> io::Result<(
                 let place = Location { segment: number, offset, size: record.size, crc: record.crc };
                 let read = |at, into: &mut [u8]| file.read_exact(into, u64::from(at));
                 let whole = is_whole(Seal::from(&identity), record.block, place, read).unwrap_or(false);
-                tell(InspectedBlock { block: record.block, place, whole, missing: false })?;
+                on_block(InspectedBlock { block: record.block, place, whole, missing: false })?;
             }
         }
     }
@@ -108,7 +108,7 @@ pub fn inspect(path: &Path, mut tell: impl FnMut(InspectedBlock) -> io::Result<(
     let still = known(path, &identity);
     for (at, (block, place)) in unseen {
         if still.get(&at) == Some(&(block, place)) {
-            tell(InspectedBlock { block, place, whole: false, missing: true })?;
+            on_block(InspectedBlock { block, place, whole: false, missing: true })?;
         }
     }
     Ok(())

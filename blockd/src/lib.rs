@@ -29,7 +29,7 @@ mod tickets;
 mod transfer;
 
 pub use disk::{DiskConfig, Vacant};
-pub use eggs_blockd_core::Owner;
+pub use eggs_blockd_core::DiskOwner;
 pub use opening::{known_cluster, refuse_other_cluster};
 pub use service::{Config, Service};
 pub use store::OpenError;

@@ -32,7 +32,7 @@ impl Service {
     async fn list_disk(&self, request: pb::ListObjectsRequest) -> Result<pb::ListObjectsReply, Refusal> {
         let disk = self.disk(request.block_service)?;
         let store = disk.store()?;
-        let slot = self.read_place(&disk).await?;
+        let slot = self.acquire_read_slot(&disk).await?;
         let task = tokio::task::spawn_blocking(move || {
             let _slot = slot;
             Ok(page(&store, request))

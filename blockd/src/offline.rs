@@ -7,8 +7,8 @@ mod disk;
 use std::path::Path;
 
 use eggs_backup_core::PlaceError;
-use eggs_blockd_core::fence::{Verdict, decide, is_listed};
-use eggs_blockd_core::{IdentityError, Owner};
+use eggs_blockd_core::fence::{FenceDecision, decide, is_listed};
+use eggs_blockd_core::{DiskOwner, IdentityError};
 use eggs_proto::{ClusterId, pb};
 
 pub use self::bucket::OfflineBucket;
@@ -83,16 +83,17 @@ impl From<eggs_cloud::Error> for OfflineError {
 #[doc(hidden)]
 pub fn is_usable_by(path: &Path, cluster: ClusterId, map: &pb::ClusterMapReply) -> bool {
     OfflineDisk::borrow(path).is_ok_and(|disk| {
-        decide(disk.owner(), Owner::of_map(cluster, map), is_listed(map, disk.service())) != Verdict::Refuse
+        decide(disk.owner(), DiskOwner::of_map(cluster, map), is_listed(map, disk.service()))
+            != FenceDecision::Refuse
     })
 }
 
 /// Returns the owner after a takeover by `new`. The restore count never decreases.
-fn next_owner(present: Owner, new: Owner) -> Result<Owner, OfflineError> {
+fn next_owner(present: DiskOwner, new: DiskOwner) -> Result<DiskOwner, OfflineError> {
     match decide(present, new, true) {
-        Verdict::Use => Ok(Owner { restores: present.restores.max(new.restores), ..new }),
-        Verdict::TakeOver => Ok(new),
-        Verdict::Refuse => Err(OfflineError::TakenOver(present.refusal(new.cluster))),
+        FenceDecision::Use => Ok(DiskOwner { restores: present.restores.max(new.restores), ..new }),
+        FenceDecision::TakeOver => Ok(new),
+        FenceDecision::Refuse => Err(OfflineError::TakenOver(present.refusal(new.cluster))),
     }
 }
 

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
-use eggs_blockd_core::{Identity, Owner};
+use eggs_blockd_core::{DiskOwner, Identity};
 use eggs_daemon::descriptors;
 use eggs_proto::{ClusterId, pb};
 
@@ -13,11 +13,11 @@ use crate::limits::{CHECK_MAX, OPEN_MAX, blocks_max, open_segments_max};
 use crate::store::{OpenError, OpenProblem, check_owner, owned_identity};
 
 /// The identity and owner found at each path, or `None` where there is no disk or the disk is unresponsive.
-type Identities = Vec<Option<(Identity, Owner)>>;
+type Identities = Vec<Option<(Identity, DiskOwner)>>;
 
 /// The action to take if all formatted disks belong to other clusters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Foreign {
+pub(crate) enum ForeignDiskAction {
     Refuse,
     /// Do not open or format any disk until this cluster has reported whether it was restored from the disks'
     /// cluster.
@@ -26,7 +26,7 @@ pub(crate) enum Foreign {
 
 /// Whether the disks were opened, or wait for [`take_over_and_open`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Opened {
+pub(crate) enum OpenOutcome {
     Now,
     Later,
 }
@@ -102,15 +102,19 @@ pub(crate) fn prepare(disks: Vec<DiskConfig>, cluster: ClusterId) -> Result<Vec<
 pub(crate) fn open_all(
     disks: &[Arc<Disk>],
     cluster: ClusterId,
-    foreign: Foreign,
-) -> Result<Opened, OpenError> {
+    foreign: ForeignDiskAction,
+) -> Result<OpenOutcome, OpenError> {
     let paths = paths(disks.iter().map(|disk| disk.config()));
     let identities = identities(&paths);
     let is_borrowing = disks.iter().any(|disk| disk.config().options.is_borrowed);
     if !is_borrowing && let Err(error) = refuse_foreign(&paths, &identities, cluster) {
         // A cluster never gets back a disk that a restore has taken from it.
         let may_be_restored = identities.iter().flatten().any(|(identity, _)| identity.cluster != cluster);
-        return if foreign == Foreign::Wait && may_be_restored { Ok(Opened::Later) } else { Err(error) };
+        return if foreign == ForeignDiskAction::Wait && may_be_restored {
+            Ok(OpenOutcome::Later)
+        } else {
+            Err(error)
+        };
     }
     // If two disks are copies of each other, serve the first one in the settings, regardless of which opens
     // sooner.
@@ -122,7 +126,7 @@ pub(crate) fn open_all(
     }
     let max = disks.iter().filter_map(|disk| disk.config().options.open_max).min().unwrap_or(OPEN_MAX);
     let mut refusal = None;
-    for (disk, opened) in disks.iter().zip(at_once(disks, max, Disk::open)) {
+    for (disk, opened) in disks.iter().zip(run_concurrently(disks, max, Disk::open)) {
         match opened {
             Some(error) => {
                 refusal = refusal.or(error.filter(|error| !disk.is_waited_for(&error.problem)));
@@ -134,7 +138,7 @@ pub(crate) fn open_all(
     }
     match refusal {
         Some(error) if disks.iter().all(|disk| disk.is_missing() && !disk.is_looked_at()) => Err(error),
-        _ => Ok(Opened::Now),
+        _ => Ok(OpenOutcome::Now),
     }
 }
 
@@ -148,12 +152,12 @@ pub(crate) fn take_over_and_open(
     map: pb::ClusterMapReply,
 ) -> Result<(), OpenError> {
     let map = Arc::new(map);
-    at_once(disks, OPEN_MAX, move |disk: &Disk| disk.take_over(&map));
+    run_concurrently(disks, OPEN_MAX, move |disk: &Disk| disk.take_over(&map));
     let not_taken_over = |disk: &Arc<Disk>| {
         let problem = OpenProblem::Mismatch(format!("it cannot be taken over: {}", disk.not_taken_over()?));
         Some(OpenError { path: disk.path().to_owned(), problem })
     };
-    match open_all(disks, cluster, Foreign::Refuse) {
+    match open_all(disks, cluster, ForeignDiskAction::Refuse) {
         Ok(_) => Ok(()),
         Err(error) => Err(disks.iter().find_map(not_taken_over).unwrap_or(error)),
     }
@@ -164,12 +168,12 @@ fn paths<'a>(disks: impl IntoIterator<Item = &'a DiskConfig>) -> Vec<Arc<Path>> 
 }
 
 fn identities(paths: &[Arc<Path>]) -> Identities {
-    at_once(paths, CHECK_MAX, owned_identity).into_iter().map(Option::flatten).collect()
+    run_concurrently(paths, CHECK_MAX, owned_identity).into_iter().map(Option::flatten).collect()
 }
 
 /// Runs `work` on all disks concurrently. Work that takes longer than `max` continues in the background, and
 /// its result is returned as `None`.
-fn at_once<D, T>(
+fn run_concurrently<D, T>(
     disks: &[Arc<D>],
     max: Duration,
     work: impl Fn(&D) -> T + Clone + Send + 'static,
@@ -180,20 +184,20 @@ where
 {
     let deadline = Instant::now() + max;
     let begin = |disk: &Arc<D>| {
-        let (told, heard) = mpsc::channel();
-        let there = Arc::clone(disk);
-        let tell = told.clone();
+        let (sender, receiver) = mpsc::channel();
+        let thread_disk = Arc::clone(disk);
+        let thread_sender = sender.clone();
         let in_thread = work.clone();
         let begun = std::thread::Builder::new().name("open-disk".to_owned()).spawn(move || {
             // The receiver is dropped after the deadline.
-            let _ = tell.send(in_thread(&there));
+            let _ = thread_sender.send(in_thread(&thread_disk));
         });
         if begun.is_err() {
-            let _ = told.send(work(disk));
+            let _ = sender.send(work(disk));
         }
-        heard
+        receiver
     };
     let begun: Vec<_> = disks.iter().map(begin).collect();
     let left = || deadline.saturating_duration_since(Instant::now());
-    begun.into_iter().map(|heard| heard.recv_timeout(left()).ok()).collect()
+    begun.into_iter().map(|receiver| receiver.recv_timeout(left()).ok()).collect()
 }

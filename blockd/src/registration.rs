@@ -15,7 +15,7 @@ use eggs_proto::{BlockServiceId, pb};
 use futures_util::future::{join_all, try_join_all};
 use parking_lot::Mutex;
 
-use crate::disk::{Asker, Disk};
+use crate::disk::{Disk, QueryingProcess};
 use crate::limits::MAKE_MAX;
 use crate::opening::take_over_and_open;
 use crate::service::Service;
@@ -30,9 +30,9 @@ const MAP_PAUSE: Duration = Duration::from_millis(200);
 
 /// The last query to the cluster about the paths of missing disks.
 #[derive(Debug, Clone)]
-struct Asked {
+struct MissingDiskQuery {
     at: Instant,
-    asker: Asker,
+    asker: QueryingProcess,
 }
 
 impl Service {
@@ -48,7 +48,7 @@ impl Service {
         stop: CancellationToken,
     ) -> BoxFuture<'a, Result<(), RegistryCallError>> {
         Box::pin(async move {
-            let told = Mutex::new(BTreeSet::new());
+            let reported = Mutex::new(BTreeSet::new());
             let asked = Mutex::new(None);
             let counters = Mutex::new(Vec::new());
             let report = || async {
@@ -57,7 +57,7 @@ impl Service {
                 *counters.lock() = self.counters();
                 let registration =
                     pb::RegisterBlockServices { host: host.clone(), ..self.registration(&address) };
-                *told.lock() = registration.block_services.iter().map(|disk| disk.id).collect();
+                *reported.lock() = registration.block_services.iter().map(|disk| disk.id).collect();
                 Op::RegisterBlockServices(registration)
             };
             let registered = || tracing::info!(address, "registered");
@@ -65,7 +65,7 @@ impl Service {
                 if answer.is_ok() {
                     self.accept_counters(counters.lock().clone());
                 }
-                self.answered(&told.lock(), answer.err())
+                self.answered(&reported.lock(), answer.err())
             };
             let news = &self.last_report().wanted;
             let mut heartbeat =
@@ -128,16 +128,19 @@ impl Service {
     /// Handles the reply to a heartbeat that reported the disks in `reported`. Returns true if the next
     /// heartbeat should omit some of them, because including them would make the cluster reject the other
     /// disks too.
-    fn answered(&self, told: &BTreeSet<u64>, refusal: Option<&pb::Error>) -> bool {
+    fn answered(&self, reported: &BTreeSet<u64>, refusal: Option<&pb::Error>) -> bool {
         let why = refusal.map(|error| &error.message[..]);
-        let meant = |id: &&u64| refusal.is_none_or(|error| error.block_services.contains(id));
-        let meant = told.iter().filter(meant).collect::<BTreeSet<_>>();
-        let is_meant = |id: Option<BlockServiceId>| id.is_some_and(|id| meant.contains(&id.0));
-        for disk in self.disks().iter().filter(|disk| is_meant(disk.id())) {
+        let affected = |id: &&u64| refusal.is_none_or(|error| error.block_services.contains(id));
+        let affected = reported.iter().filter(affected).collect::<BTreeSet<_>>();
+        let is_affected = |id: Option<BlockServiceId>| id.is_some_and(|id| affected.contains(&id.0));
+        for disk in self.disks().iter().filter(|disk| is_affected(disk.id())) {
             why.map_or_else(|| disk.accept(), |why| disk.refuse(why));
         }
-        self.buckets().iter().filter(|bucket| is_meant(bucket.id())).for_each(|bucket| bucket.answered(why));
-        !meant.is_empty() && meant.len() < told.len()
+        self.buckets()
+            .iter()
+            .filter(|bucket| is_affected(bucket.id()))
+            .for_each(|bucket| bucket.answered(why));
+        !affected.is_empty() && affected.len() < reported.len()
     }
 
     /// Builds a heartbeat. It includes disks that were lost before this process started, once the cluster has
@@ -179,7 +182,7 @@ impl Service {
             .iter()
             .map(|(disk, report)| Tenant { storage: disk.storage(), is_open: report.device.is_some() });
         let shares = shares(&tenants.collect::<Vec<_>>());
-        let told = reports.into_iter().zip(shares).filter_map(|((disk, report), share)| {
+        let reported = reports.into_iter().zip(shares).filter_map(|((disk, report), share)| {
             let (id, key) = report.known?;
             let blocks_max = disk.config().options.block_limit() as u64;
             let available_bytes = share.free_bytes(report.space.available_bytes());
@@ -210,13 +213,13 @@ impl Service {
                 write_micros: disk.store().map_or(0, |store| store.write_micros()),
             })
         });
-        told.chain(self.buckets().iter().filter_map(|bucket| bucket.report())).collect()
+        reported.chain(self.buckets().iter().filter_map(|bucket| bucket.report())).collect()
     }
 
     /// Asks the cluster about the paths that have no disk. The reply determines the ids of disks that were
     /// lost before this process started, where a new disk may be formatted, and which disks of another
     /// cluster are taken over.
-    async fn settle(&self, registry: &Registry, address: &str, asked: &Mutex<Option<Asked>>) {
+    async fn settle(&self, registry: &Registry, address: &str, asked: &Mutex<Option<MissingDiskQuery>>) {
         // Skip disks that are being checked or formatted, because they may hang.
         let is_vacant = |disk: &&Arc<Disk>| disk.is_missing() && !disk.is_looked_at();
         let missing: Vec<_> = self.disks().iter().filter(is_vacant).cloned().collect();
@@ -232,9 +235,11 @@ impl Service {
                 return tracing::debug!(%error, "what was in the place of missing disks is not known yet");
             }
         };
-        let asker =
-            before.map_or_else(|| Asker { address: address.to_owned(), since: map.now }, |asked| asked.asker);
-        *asked.lock() = Some(Asked { at: Instant::now(), asker: asker.clone() });
+        let asker = before.map_or_else(
+            || QueryingProcess { address: address.to_owned(), since: map.now },
+            |asked| asked.asker,
+        );
+        *asked.lock() = Some(MissingDiskQuery { at: Instant::now(), asker: asker.clone() });
         let made = missing.into_iter().filter_map(|disk| {
             let is_new = disk.settle(&map, &asker);
             if disk.is_foreign() {

@@ -41,29 +41,30 @@ impl Service {
     }
 
     fn routes(&self, secret: Option<Secret>) -> axum::Router {
-        let server = BlockServiceServer::new(Rpc(self.clone()))
+        let server = BlockServiceServer::new(BlockRpc(self.clone()))
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
-        let admission = Arc::new(Admission {
+        let admission = Arc::new(BlockRpcAdmission {
             secret,
             batches: Semaphore::new(for_memory(BATCHES_RECEIVED_MAX)),
             backups: Semaphore::new(for_memory(BACKUPS_RECEIVED_MAX)),
         });
-        let calls = BlockCallsServer::new(Rpc(self.clone())).max_decoding_message_size(ENVELOPE_BYTES_MAX);
+        let calls =
+            BlockCallsServer::new(BlockRpc(self.clone())).max_decoding_message_size(ENVELOPE_BYTES_MAX);
         grpc(WithoutCopies(self.clone(), server))
             .merge(grpc(calls))
             .layer(from_fn_with_state(admission, admitted))
     }
 }
 
-struct Admission {
+struct BlockRpcAdmission {
     secret: Option<Secret>,
     /// Limits the number of large batch requests that are received concurrently.
     batches: Semaphore,
     backups: Semaphore,
 }
 
-impl Admission {
+impl BlockRpcAdmission {
     /// Returns the caller if the request carries a daemon's pass (access token). This check is needed because
     /// the port of an open cluster ignores passes.
     fn daemon(&self, request: &axum::extract::Request) -> Option<Caller> {
@@ -79,7 +80,7 @@ impl Admission {
 /// acquires its slot before it is read. Until then it waits at the sender, held back by the flow control
 /// window of its stream (BL-9).
 async fn admitted(
-    State(admission): State<Arc<Admission>>,
+    State(admission): State<Arc<BlockRpcAdmission>>,
     request: axum::extract::Request,
     next: Next,
 ) -> axum::response::Response {
@@ -111,12 +112,12 @@ async fn admitted(
 
 /// Handles the two calls that stream a block, and passes all other calls to tonic.
 #[derive(Clone)]
-struct WithoutCopies(Service, BlockServiceServer<Rpc>);
+struct WithoutCopies(Service, BlockServiceServer<BlockRpc>);
 
 const ANSWERED_BEFORE: &str = "this call does not go through tonic";
 
 impl NamedService for WithoutCopies {
-    const NAME: &'static str = BlockServiceServer::<Rpc>::NAME;
+    const NAME: &'static str = BlockServiceServer::<BlockRpc>::NAME;
 }
 
 impl tower::Service<axum::extract::Request> for WithoutCopies {
@@ -168,10 +169,10 @@ async fn fetch_many(
 }
 
 #[derive(Debug)]
-struct Rpc(Service);
+struct BlockRpc(Service);
 
 #[tonic::async_trait]
-impl BlockCalls for Rpc {
+impl BlockCalls for BlockRpc {
     type OpenStream = Replies;
 
     async fn open(&self, request: Request<Streaming<pb::Envelope>>) -> Result<Response<Replies>, Status> {
@@ -200,7 +201,7 @@ impl BlockCalls for Rpc {
 }
 
 #[tonic::async_trait]
-impl BlockService for Rpc {
+impl BlockService for BlockRpc {
     async fn write(
         &self,
         _: Request<Streaming<pb::WriteBlockRequest>>,

@@ -28,7 +28,7 @@ use crate::limits::{
     READ_PIECE_BYTES, READS_MAX, SILENCE_MAX, TRANSFER_MAX, WAIT_MAX, WAITING_MAX, WRITES_MAX,
     WRITES_PER_DISK_MAX, for_memory,
 };
-use crate::opening::{Foreign, Opened, open_all, prepare};
+use crate::opening::{ForeignDiskAction, OpenOutcome, open_all, prepare};
 use crate::store::{OpenError, segment_path};
 use crate::telemetry;
 use crate::transfer::{forward, give, next_part, outcome, receive, send};
@@ -49,11 +49,11 @@ pub struct Config {
 /// clone is dropped.
 #[derive(Debug, Clone)]
 pub struct Service {
-    inner: Arc<Inner>,
+    inner: Arc<BlockServiceInner>,
 }
 
 #[derive(Debug)]
-struct Inner {
+struct BlockServiceInner {
     cluster: ClusterId,
     /// A random id that distinguishes this process from another one that has, or had, copies of its disks.
     boot: u64,
@@ -82,7 +82,7 @@ struct Inner {
 /// Permission to transfer one block, counted against both the disk's and the process's limit on blocks in
 /// flight.
 #[derive(Debug)]
-pub(crate) struct Slot {
+pub(crate) struct TransferPermit {
     _disk: OwnedSemaphorePermit,
     _total: OwnedSemaphorePermit,
 }
@@ -105,7 +105,7 @@ impl Service {
     /// # Errors
     /// Same as [`Service::open`].
     pub fn open_with(config: Config, buckets: Vec<eggs_cloud::Bucket>) -> Result<Service, OpenError> {
-        Service::new(config, buckets, Foreign::Refuse)
+        Service::new(config, buckets, ForeignDiskAction::Refuse)
     }
 
     /// Like `open_with`, but for a cluster that may have been restored. If all formatted disks belong to
@@ -114,10 +114,14 @@ impl Service {
     /// # Errors
     /// Same as [`Service::open`].
     pub fn open_or_wait(config: Config, buckets: Vec<eggs_cloud::Bucket>) -> Result<Service, OpenError> {
-        Service::new(config, buckets, Foreign::Wait)
+        Service::new(config, buckets, ForeignDiskAction::Wait)
     }
 
-    fn new(config: Config, buckets: Vec<eggs_cloud::Bucket>, foreign: Foreign) -> Result<Service, OpenError> {
+    fn new(
+        config: Config,
+        buckets: Vec<eggs_cloud::Bucket>,
+        foreign: ForeignDiskAction,
+    ) -> Result<Service, OpenError> {
         let Config { cluster, disks } = config;
         let disks = prepare(disks, cluster)?;
         let opened = open_all(&disks, cluster, foreign)?;
@@ -131,12 +135,12 @@ impl Service {
         }
         let meter = Arc::<Meter>::default();
         Ok(Service {
-            inner: Arc::new(Inner {
+            inner: Arc::new(BlockServiceInner {
                 cluster,
                 // If no entropy is available, use 0, which means unknown.
                 boot: getrandom::u64().unwrap_or(0),
                 disks,
-                is_waiting: AtomicBool::new(opened == Opened::Later),
+                is_waiting: AtomicBool::new(opened == OpenOutcome::Later),
                 buckets: buckets.into_iter().map(|bucket| Bucket::new(bucket, Arc::clone(&meter))).collect(),
                 meter,
                 writes: Arc::new(Semaphore::new(for_memory(WRITES_MAX))),
@@ -281,7 +285,7 @@ impl Service {
         let what = || format!("block {} on {}", BlockId(start.block), disk.path().display());
         let admission =
             WriteAdmission::decide(store.identity(), &start).map_err(|error| Refusal::new(error, what()))?;
-        let place = self.write_place(&disk).await?;
+        let place = self.acquire_write_slot(&disk).await?;
         let (pieces, receiver) = mpsc::channel(PIECES_QUEUED);
         let task = {
             let disk = Arc::clone(&disk);
@@ -348,7 +352,7 @@ impl Service {
         let long_place = timeout(WAIT_MAX, disk.long_reads.clone().acquire_many_owned(is_long.into())).await;
         let _long_place =
             long_place.map_err(|_| Refusal::new(BlockError::Busy, "too many blocks in flight"))?;
-        let place = self.read_place(&disk).await?;
+        let place = self.acquire_read_slot(&disk).await?;
         let deadline = Instant::now() + TRANSFER_MAX;
         let block = BlockId(request.block);
         let offset = request.offset;
@@ -400,12 +404,12 @@ impl Service {
     }
 
     /// Waits for a slot to write to a disk.
-    pub(crate) async fn write_place(&self, disk: &Disk) -> Result<Slot, Refusal> {
+    pub(crate) async fn acquire_write_slot(&self, disk: &Disk) -> Result<TransferPermit, Refusal> {
         place(&self.inner.waiting_writes, &disk.writes, &self.inner.writes).await
     }
 
     /// Waits for a slot to read from a disk.
-    pub(crate) async fn read_place(&self, disk: &Disk) -> Result<Slot, Refusal> {
+    pub(crate) async fn acquire_read_slot(&self, disk: &Disk) -> Result<TransferPermit, Refusal> {
         place(&self.inner.waiting_reads, &disk.reads, &self.inner.reads).await
     }
 
@@ -441,7 +445,11 @@ impl Service {
 
 /// Acquires a slot for a block in flight. Waits only briefly, and not at all if too many requests are already
 /// waiting (BL-9).
-async fn place(waiting: &Semaphore, disk: &Arc<Semaphore>, total: &Arc<Semaphore>) -> Result<Slot, Refusal> {
+async fn place(
+    waiting: &Semaphore,
+    disk: &Arc<Semaphore>,
+    total: &Arc<Semaphore>,
+) -> Result<TransferPermit, Refusal> {
     let busy = || Refusal::new(BlockError::Busy, "too many blocks in flight");
     let _waiting = waiting.try_acquire().map_err(|_| busy())?;
     let both = async {
@@ -449,7 +457,7 @@ async fn place(waiting: &Semaphore, disk: &Arc<Semaphore>, total: &Arc<Semaphore
         // permits.
         let of_disk = Arc::clone(disk).acquire_owned().await.map_err(|_| busy())?;
         let of_total = Arc::clone(total).acquire_owned().await.map_err(|_| busy())?;
-        Ok(Slot { _disk: of_disk, _total: of_total })
+        Ok(TransferPermit { _disk: of_disk, _total: of_total })
     };
     timeout(WAIT_MAX, both).await.unwrap_or_else(|_| Err(busy()))
 }

@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counters_go_on_when_a_disk_is_opened_again() {
+    fn counters_continue_after_disk_is_reopened() {
         let recorder = PrometheusBuilder::new().build_recorder();
         let id = BlockServiceId(7);
         metrics::with_local_recorder(&recorder, || {

@@ -42,7 +42,7 @@ const SET_GID: u32 = 0o2000;
 const SET_ID: u32 = 0o6000;
 
 #[derive(Debug)]
-struct Node {
+struct BackingNode {
     /// Device and inode number.
     identity: (u64, u64),
     kind: u32,
@@ -59,7 +59,7 @@ struct Node {
 
 #[derive(Debug, Default)]
 pub(crate) struct Backing {
-    nodes: HashMap<FileId, Node>,
+    nodes: HashMap<FileId, BackingNode>,
     by_identity: HashMap<(u64, u64), FileId>,
     /// Files whose descriptors may be closed, oldest first.
     cached: VecDeque<FileId>,
@@ -89,7 +89,7 @@ impl Backing {
         Ok(backing)
     }
 
-    fn node(&mut self, file: FileId) -> Result<&mut Node> {
+    fn node(&mut self, file: FileId) -> Result<&mut BackingNode> {
         self.nodes.get_mut(&file).ok_or(Errno::STALE)
     }
 
@@ -99,7 +99,7 @@ impl Backing {
         let place = (directory, name.to_owned());
         self.nodes.insert(
             file,
-            Node { identity, kind, place, descriptor: None, unnamed: None, opens: 0, kept_bytes: 0 },
+            BackingNode { identity, kind, place, descriptor: None, unnamed: None, opens: 0, kept_bytes: 0 },
         );
         // The inode number of a file that was removed externally has been reused.
         if let Some(former) = self.by_identity.insert(identity, file) {
@@ -108,7 +108,7 @@ impl Backing {
     }
 
     /// Returns the file and its ancestor directories, excluding the root.
-    fn upwards(&self, file: FileId) -> impl Iterator<Item = (FileId, &Node)> {
+    fn upwards(&self, file: FileId) -> impl Iterator<Item = (FileId, &BackingNode)> {
         let with_node = |file| Some((file, self.nodes.get(&file).filter(|_| file != FileId::ROOT)?));
         std::iter::successors(with_node(file), move |(_, node)| with_node(node.place.0)).take(DEPTH_MAX)
     }
@@ -406,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn no_link_leads_out() {
+    fn symlinks_cannot_escape_the_backing() {
         let folder = tempfile::tempdir().unwrap();
         let [inside, outside] = ["inside", "outside"].map(|name| folder.path().join(name));
         std::fs::create_dir_all(inside.join("d")).unwrap();
@@ -449,7 +449,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_file_is_set_id_only_if_it_belongs_to_its_maker() {
+    fn new_file_keeps_setuid_only_if_owned_by_its_creator() {
         let folder = tempfile::tempdir().unwrap();
         let mut backing = Backing::new(open_root(folder.path()).unwrap()).unwrap();
         // Only root can change a file's owner.

@@ -10,7 +10,7 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::Instant;
 
 use crate::backing::open_root;
-use crate::error::{At as _, Error, Result};
+use crate::error::{Error, Result, WithSubject as _};
 use crate::mountpoints;
 use crate::socket::{POLL, TIMEOUT};
 
@@ -35,12 +35,12 @@ impl PrivateMount {
     }
 
     fn start_at(mut command: Command, mountpoint: &Path) -> Result<(PrivateMount, File)> {
-        let (mut child, said) = spawn_quietly(command.stdout(Stdio::piped()))?;
+        let (mut child, stderr_file) = spawn_quietly(command.stdout(Stdio::piped()))?;
         let mut output =
             BufReader::new(child.stdout.take().ok_or_else(|| Error::at(mountpoint, "no output"))?);
         if output.read_line(&mut String::new()).at(mountpoint)? == 0 {
             let _ = child.wait();
-            return Err(last_message(said));
+            return Err(last_message(stderr_file));
         }
         let root = open_root(mountpoint);
         eggs_mount_point::unmount(mountpoint, true).at(mountpoint)?;
@@ -60,16 +60,16 @@ impl PrivateMount {
 /// Starts a process that may outlive this one. Its standard error goes to an unlinked file, because a pipe
 /// would break.
 pub(crate) fn spawn_quietly(command: &mut Command) -> Result<(Child, File)> {
-    let said = mountpoints::nameless_file()?;
-    command.current_dir("/").stdin(Stdio::null()).stderr(said.try_clone().at("a temporary file")?);
-    Ok((command.spawn().at(command.get_program())?, said))
+    let stderr_file = mountpoints::nameless_file()?;
+    command.current_dir("/").stdin(Stdio::null()).stderr(stderr_file.try_clone().at("a temporary file")?);
+    Ok((command.spawn().at(command.get_program())?, stderr_file))
 }
 
 /// Returns the error of a failed background process: the last line of its standard error, without the
 /// command's name.
-pub(crate) fn last_message(mut said: File) -> Error {
+pub(crate) fn last_message(mut stderr_file: File) -> Error {
     let mut bytes = Vec::new();
-    let _ = said.rewind().and_then(|()| said.take(1 << 20).read_to_end(&mut bytes));
+    let _ = stderr_file.rewind().and_then(|()| stderr_file.take(1 << 20).read_to_end(&mut bytes));
     let text = String::from_utf8_lossy(&bytes);
     let line = text.lines().last().unwrap_or("a process in the background has ended without a message");
     let reason = line

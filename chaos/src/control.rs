@@ -13,7 +13,7 @@ use eggs_mount_point::{Mounted, full};
 
 use crate::backing::open_root;
 use crate::cluster::{PrivateMount, last_message, spawn_quietly};
-use crate::error::{At as _, Error, Result};
+use crate::error::{Error, Result, WithSubject as _};
 use crate::server::Server;
 use crate::socket::{self, Order, POLL, Response, TIMEOUT, Wire};
 use crate::{Joined, LogPlace, MountOptions, Stop, mountpoints};
@@ -149,10 +149,10 @@ pub fn mount(
 
 /// Starts a server, unless the previously started server is still running. Fails if that server has failed.
 fn start_server(started: &mut Option<(Child, File)>, server: &dyn Fn() -> Command) -> Result<()> {
-    if let Some((mut child, said)) = started.take() {
+    if let Some((mut child, stderr_file)) = started.take() {
         match child.try_wait().at("the server")? {
-            None => *started = Some((child, said)),
-            Some(status) if !status.success() => return Err(last_message(said)),
+            None => *started = Some((child, stderr_file)),
+            Some(status) if !status.success() => return Err(last_message(stderr_file)),
             Some(_) => {}
         }
         return Ok(());

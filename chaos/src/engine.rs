@@ -14,13 +14,13 @@ use rustix::io::Errno;
 use crate::backing::DEAD;
 use crate::error::{Error, Result, errno_name};
 use crate::filesystem::Filesystem;
-use crate::journal::Journal;
-use crate::kernel::Reply;
+use crate::journal::RequestJournal;
+use crate::kernel::ChaosReply;
 use crate::request::{Answer, MountId, Request, What};
 
 /// Maximum number of requests in each waiting queue. Beyond this limit, lock requests that would wait fail,
 /// and other requests are answered without delay.
-const KEPT_MAX: usize = 4096;
+const WAITING_REQUESTS_MAX: usize = 4096;
 /// How often the callers of waiting requests are checked for signals.
 const SIGNALS_EVERY: Duration = Duration::from_millis(50);
 /// How often removed files are released while there are no requests.
@@ -28,9 +28,9 @@ const IDLE_EVERY: Duration = Duration::from_secs(1);
 const SIGKILL: u64 = 1 << 8;
 
 #[derive(Debug)]
-struct Kept {
+struct WaitingRequest {
     request: Request<'static>,
-    reply: Reply,
+    reply: ChaosReply,
     /// The time at which the request's latency has elapsed.
     due: Instant,
     /// Whether the caller had a pending signal at the last check. A signal must be seen twice, because
@@ -38,18 +38,18 @@ struct Kept {
     was_signalled: bool,
 }
 
-impl Kept {
-    fn new(request: Request<'_>, reply: Reply, latency: Duration) -> Kept {
+impl WaitingRequest {
+    fn new(request: Request<'_>, reply: ChaosReply, latency: Duration) -> WaitingRequest {
         let Request { caller, file, what, bytes } = request;
         let request = Request { caller, file, what, bytes: bytes.into_owned().into() };
-        Kept { request, reply, due: Instant::now() + latency, was_signalled: false }
+        WaitingRequest { request, reply, due: Instant::now() + latency, was_signalled: false }
     }
 }
 
 #[derive(Debug)]
 pub(crate) struct Engine {
     pub filesystem: Filesystem,
-    pub journal: Journal,
+    pub journal: RequestJournal,
     /// Describes where the program diverged from the trace that was being replayed.
     pub departure: Option<String>,
     schedule: Option<Schedule>,
@@ -58,28 +58,28 @@ pub(crate) struct Engine {
     /// A reference point for the core's clock: its reading, and the instant of that reading.
     clock: (Duration, Instant),
     /// Requests that wait for their latency or their turn.
-    held: Vec<Kept>,
+    held: Vec<WaitingRequest>,
     /// Requests that wait for a lock, oldest first.
-    blocked: Vec<Kept>,
+    blocked: Vec<WaitingRequest>,
     signals_checked: Instant,
 }
 
 /// An engine that is shared between the threads of its mounts and its timer thread.
 #[derive(Debug)]
-pub(crate) struct Shared {
+pub(crate) struct SharedEngine {
     /// The engine, or `None` once the server has ended.
     engine: Mutex<Option<Engine>>,
     /// Notifies the timer thread that it may have to wake up earlier.
     changed: Condvar,
 }
 
-impl Shared {
+impl SharedEngine {
     /// Creates an engine. If a schedule is given, requests are served in the schedule's order.
-    pub fn new(filesystem: Filesystem, schedule: Option<Schedule>) -> Shared {
+    pub fn new(filesystem: Filesystem, schedule: Option<Schedule>) -> SharedEngine {
         let now = Instant::now();
         let engine = Engine {
             filesystem,
-            journal: Journal::default(),
+            journal: RequestJournal::default(),
             departure: None,
             schedule,
             last_turn: now,
@@ -88,14 +88,14 @@ impl Shared {
             blocked: Vec::new(),
             signals_checked: now,
         };
-        Shared { engine: Mutex::new(Some(engine)), changed: Condvar::new() }
+        SharedEngine { engine: Mutex::new(Some(engine)), changed: Condvar::new() }
     }
 
     pub fn lock(&self) -> Result<MappedMutexGuard<'_, Engine>> {
         MutexGuard::try_map(self.engine.lock(), Option::as_mut).map_err(|_| Error::ended())
     }
 
-    pub fn submit(&self, request: Request<'_>, reply: Reply) {
+    pub fn submit(&self, request: Request<'_>, reply: ChaosReply) {
         let Ok(mut engine) = self.lock() else { return reply.fail(Errno::NOTCONN) };
         let kept = engine.held.len() + engine.blocked.len();
         engine.submit(request, reply);
@@ -138,15 +138,15 @@ impl Engine {
         self.schedule.as_ref().map_or_else(running, Schedule::time)
     }
 
-    fn submit(&mut self, request: Request<'_>, reply: Reply) {
-        let has_room = self.held.len() < KEPT_MAX;
+    fn submit(&mut self, request: Request<'_>, reply: ChaosReply) {
+        let has_capacity = self.held.len() < WAITING_REQUESTS_MAX;
         if let Some(schedule) = &self.schedule {
             let asked = self.asked(&request);
-            if has_room && schedule.expects(&asked) {
+            if has_capacity && schedule.expects(&asked) {
                 if self.held.is_empty() {
                     self.last_turn = Instant::now();
                 }
-                self.held.push(Kept::new(request, reply, Duration::ZERO));
+                self.held.push(WaitingRequest::new(request, reply, Duration::ZERO));
                 return self.take_turns();
             }
             // An unexpected release is not a divergence, because the recorded run may have ended before its
@@ -155,10 +155,10 @@ impl Engine {
                 self.depart(request.caller.mount, &asked);
             }
         }
-        let latency = if has_room { self.latency(&request) } else { Duration::ZERO };
+        let latency = if has_capacity { self.latency(&request) } else { Duration::ZERO };
         match latency {
             Duration::ZERO => self.serve(request, reply),
-            latency => self.held.push(Kept::new(request, reply, latency)),
+            latency => self.held.push(WaitingRequest::new(request, reply, latency)),
         }
     }
 
@@ -182,9 +182,9 @@ impl Engine {
     /// Serves the held requests whose turn it is.
     fn take_turns(&mut self) {
         while let Some(schedule) = &self.schedule {
-            let is_next = |kept: &Kept| schedule.is_next(&self.asked(&kept.request));
+            let is_next = |kept: &WaitingRequest| schedule.is_next(&self.asked(&kept.request));
             let Some(next) = self.held.iter().position(is_next) else { return };
-            let Kept { request, reply, .. } = self.held.remove(next);
+            let WaitingRequest { request, reply, .. } = self.held.remove(next);
             self.serve(request, reply);
             self.schedule.iter_mut().for_each(Schedule::advance);
             self.last_turn = Instant::now();
@@ -201,17 +201,17 @@ impl Engine {
             format!("request {number} is `{asked}`, but the trace {recorded}; from here on the seed decides");
         self.journal.log(mount, &text);
         (self.departure, self.clock) = (Some(text), (schedule.time(), Instant::now()));
-        for Kept { request, reply, .. } in std::mem::take(&mut self.held) {
+        for WaitingRequest { request, reply, .. } in std::mem::take(&mut self.held) {
             self.serve(request, reply);
         }
     }
 
     /// Answers a request now, or queues it until a lock is free.
-    fn serve(&mut self, request: Request<'_>, reply: Reply) {
+    fn serve(&mut self, request: Request<'_>, reply: ChaosReply) {
         let op = request.what.op();
         match self.answer(&request, false) {
-            Ok(Answer::Waits) if self.blocked.len() >= KEPT_MAX => reply.fail(Errno::NOLCK),
-            Ok(Answer::Waits) => self.blocked.push(Kept::new(request, reply, Duration::ZERO)),
+            Ok(Answer::Waits) if self.blocked.len() >= WAITING_REQUESTS_MAX => reply.fail(Errno::NOLCK),
+            Ok(Answer::Waits) => self.blocked.push(WaitingRequest::new(request, reply, Duration::ZERO)),
             answer => {
                 reply.send(answer);
                 if matches!(op, Op::Lock | Op::Unlock | Op::Close | Op::Release) {
@@ -242,7 +242,7 @@ impl Engine {
         let call = call(request, &borrowed, now);
         let answer =
             if woken { filesystem.perform(&call, request) } else { filesystem.answer(&call, request) };
-        let said = match &answer {
+        let outcome = match &answer {
             Ok(Answer::Waits) if woken => return answer,
             Ok(Answer::Waits) => "waits".to_owned(),
             Ok(_) => "ok".to_owned(),
@@ -260,7 +260,7 @@ impl Engine {
             time_us: now.as_micros() as u64,
             asked: asked(filesystem, request, &paths),
             to: paths.get(1).map(|to| to.to_string_lossy().into_owned()),
-            answer: said,
+            answer: outcome,
             woken,
             reasons,
         };
@@ -288,7 +288,7 @@ impl Engine {
         }
         let pause = if self.held.is_empty() && self.blocked.is_empty() { IDLE_EVERY } else { SIGNALS_EVERY };
         if let Some(schedule) = &self.schedule {
-            if let Some(Kept { request, .. }) =
+            if let Some(WaitingRequest { request, .. }) =
                 self.held.first().filter(|_| self.last_turn.elapsed() > schedule.patience())
             {
                 self.depart(request.caller.mount, &self.asked(request));
@@ -297,7 +297,7 @@ impl Engine {
         }
         let instant = Instant::now();
         let now = self.now();
-        for Kept { request, reply, .. } in
+        for WaitingRequest { request, reply, .. } in
             self.held.extract_if(.., |kept| kept.due <= instant).collect::<Vec<_>>()
         {
             self.serve(request, reply);
@@ -312,8 +312,8 @@ impl Engine {
 
 /// Fails the requests whose callers have one of `signals` pending. Without a reply, not even SIGKILL would
 /// end a program that waits for a lock.
-fn interrupt(all: &mut Vec<Kept>, signals: u64) {
-    let is_interrupted = |kept: &mut Kept| {
+fn interrupt(all: &mut Vec<WaitingRequest>, signals: u64) {
+    let is_interrupted = |kept: &mut WaitingRequest| {
         let is_signalled =
             pending_signals(kept.request.caller.pid).is_some_and(|pending| pending & signals != 0);
         std::mem::replace(&mut kept.was_signalled, is_signalled) && is_signalled

@@ -30,11 +30,11 @@ impl Error {
 }
 
 /// Adds the path or other subject to an error.
-pub(crate) trait At<T> {
+pub(crate) trait WithSubject<T> {
     fn at(self, subject: impl AsRef<Path>) -> Result<T>;
 }
 
-impl<T, E: fmt::Display> At<T> for Result<T, E> {
+impl<T, E: fmt::Display> WithSubject<T> for Result<T, E> {
     fn at(self, subject: impl AsRef<Path>) -> Result<T> {
         self.map_err(|error| Error::at(subject, error))
     }
@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_error_that_can_be_injected_has_its_number() {
+    fn every_injectable_errno_name_round_trips() {
         for name in eggs_chaos_core::Fault::errnos() {
             assert_eq!(errno_name(errno_named(name)), name);
         }

@@ -22,7 +22,7 @@ const XATTR_BYTES_MAX: usize = 64 << 10;
 
 /// An open file or directory.
 #[derive(Debug)]
-struct Handle {
+struct ChaosHandle {
     caller: Caller,
     file: FileId,
     opened: Arc<File>,
@@ -37,7 +37,7 @@ struct Handle {
 pub(crate) struct Filesystem {
     pub backing: Backing,
     pub world: World,
-    handles: HashMap<u64, Handle>,
+    handles: HashMap<u64, ChaosHandle>,
     handles_made: u64,
     /// The directory and silly-rename name (as on NFS) of each file that a client has removed while it has
     /// the file open.
@@ -174,14 +174,15 @@ impl Filesystem {
         }
     }
 
-    fn handle(&mut self, number: u64) -> Result<&mut Handle> {
+    fn handle(&mut self, number: u64) -> Result<&mut ChaosHandle> {
         self.handles.get_mut(&number).ok_or(Errno::BADF)
     }
 
     fn add_handle(&mut self, caller: Caller, file: FileId, opened: File, flags: OFlags) -> Result<u64> {
         self.backing.opened(file)?;
         self.handles_made += 1;
-        let handle = Handle { caller, file, opened: Arc::new(opened), flags, error: None, names: Vec::new() };
+        let handle =
+            ChaosHandle { caller, file, opened: Arc::new(opened), flags, error: None, names: Vec::new() };
         self.handles.insert(self.handles_made, handle);
         Ok(self.handles_made)
     }
@@ -191,7 +192,7 @@ impl Filesystem {
     }
 
     fn release(&mut self, call: &Call<'_>, number: u64) {
-        let Some(Handle { file, .. }) = self.handles.remove(&number) else { return };
+        let Some(ChaosHandle { file, .. }) = self.handles.remove(&number) else { return };
         let call = Call { file, ..*call };
         self.world.closed(&call, |lock| lock.handle == number);
         self.remove_silly(&call);
@@ -200,16 +201,16 @@ impl Filesystem {
 
     fn get_xattr(&mut self, file: FileId, name: Option<&OsString>) -> Result<Vec<u8>> {
         let mut bytes = Vec::with_capacity(XATTR_BYTES_MAX);
-        let room = rustix::buffer::spare_capacity(&mut bytes);
+        let buffer = rustix::buffer::spare_capacity(&mut bytes);
         self.backing.by_path(file, |path| match name {
-            Some(name) => fs::getxattr(path, name, room),
-            None => fs::listxattr(path, room),
+            Some(name) => fs::getxattr(path, name, buffer),
+            None => fs::listxattr(path, buffer),
         })?;
         Ok(bytes)
     }
 }
 
-impl Handle {
+impl ChaosHandle {
     /// Returns whether each write goes to the server before it returns.
     fn is_synchronous(&self) -> bool {
         self.flags.intersects(OFlags::SYNC | OFlags::DIRECT)

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use eggs_chaos_core::{Knobs, Plan, Preset, shrink};
 
 use crate::Stop;
-use crate::error::{At as _, Error, Result};
+use crate::error::{Error, Result, WithSubject as _};
 use crate::recording::{LINES_MAX, Recording};
 use crate::trial::{BACKING, Ending, OUTPUT, TRACE, Trial, Verdict, Workplace, remove};
 
@@ -121,7 +121,7 @@ impl Hunt {
                 output: &tail(&kept),
             });
             let finding = self.examine(
-                Failure { verdict: ending.verdict, folder: kept.clone(), recording },
+                FailedRun { verdict: ending.verdict, folder: kept.clone(), recording },
                 &folder,
                 stop,
             );
@@ -134,7 +134,7 @@ impl Hunt {
     }
 
     /// Shrinks a failure, and replays the result. The runs take place in `folder`.
-    fn examine(&self, mut failure: Failure, folder: &Path, stop: Stop<'_>) -> Result<Finding> {
+    fn examine(&self, mut failure: FailedRun, folder: &Path, stop: Stop<'_>) -> Result<Finding> {
         let again = |recording: &Recording, causes| {
             let mut trial = replay_of(recording.clone(), &self.command, false);
             trial.plan.causes = causes;
@@ -162,7 +162,7 @@ impl Hunt {
         if let Err(Some(error)) = searched {
             return Err(error);
         }
-        let Failure { recording, folder, .. } = failure;
+        let FailedRun { recording, folder, .. } = failure;
         let replay =
             |_| Ok(usize::from(again(&recording, recording.plan.causes.clone())? != Verdict::Passed));
         let replays_failed =
@@ -178,7 +178,7 @@ impl Hunt {
 }
 
 /// A run that has failed, and the folder where it is kept.
-struct Failure {
+struct FailedRun {
     verdict: Verdict,
     folder: PathBuf,
     recording: Recording,

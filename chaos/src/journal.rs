@@ -13,7 +13,7 @@ use eggs_mount_point::RotatingLog;
 use rustix::fs::OFlags;
 use serde::{Deserialize, Serialize};
 
-use crate::error::{At as _, Error, Result};
+use crate::error::{Error, Result, WithSubject as _};
 use crate::request::MountId;
 
 /// The destination of a mount's log, if it is not the terminal.
@@ -26,7 +26,7 @@ pub enum LogPlace {
 
 /// The log of one mount.
 #[derive(Debug)]
-pub(crate) struct Log {
+pub(crate) struct MountLog {
     file: Option<RotatingLog>,
     /// The channel to the terminal, which receives the lines if there is no file. It is dropped when the
     /// mount has ended.
@@ -38,13 +38,13 @@ pub(crate) struct Log {
     lost: u64,
 }
 
-impl Log {
+impl MountLog {
     pub fn open(
         place: Option<&LogPlace>,
         client: &str,
         terminal: Option<SyncSender<String>>,
         debug: bool,
-    ) -> Result<Log> {
+    ) -> Result<MountLog> {
         let path = match place {
             None => None,
             Some(LogPlace::File(path)) => Some(path.clone()),
@@ -54,7 +54,7 @@ impl Log {
             open(&path, File::options().append(true)).map(|file| RotatingLog::new(file, &path))
         };
         let file = path.map(open_log).transpose()?;
-        Ok(Log { file, terminal, debug, lost: 0 })
+        Ok(MountLog { file, terminal, debug, lost: 0 })
     }
 
     fn write(&mut self, text: &str) {
@@ -87,16 +87,16 @@ fn open(path: &Path, options: &mut fs::OpenOptions) -> Result<File> {
 pub(crate) type Trace = (PathBuf, File);
 
 #[derive(Debug, Default)]
-pub(crate) struct Journal {
+pub(crate) struct RequestJournal {
     trace: Option<Trace>,
-    pub logs: BTreeMap<MountId, Log>,
+    pub logs: BTreeMap<MountId, MountLog>,
     /// Number of answers that were stale or failed.
     pub stale: u64,
     /// The error that ended the trace early.
     pub broken: Option<Error>,
 }
 
-impl Journal {
+impl RequestJournal {
     /// Opens the file for a trace without changing its contents. Returns `None` if this trace is already
     /// being written.
     pub fn open_trace(&self, path: &Path) -> Result<Option<Trace>> {

@@ -16,12 +16,12 @@ use fuser::{
     ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request as Header, Session, SessionACL, TimeOrNow,
     WriteFlags,
 };
-pub(crate) use reply::Reply;
+pub(crate) use reply::ChaosReply;
 use rustix::fs::{
     Access, FallocateFlags, OFlags, RenameFlags, Timespec, Timestamps, UTIME_NOW, UTIME_OMIT, XattrFlags,
 };
 
-use crate::engine::Shared;
+use crate::engine::SharedEngine;
 use crate::mountpoints::SUBTYPE;
 use crate::request::{Caller, New, Request, Wanted, What};
 
@@ -35,16 +35,16 @@ const BACKGROUND_MAX: u16 = 1024;
 
 /// One mount, as the kernel sees it.
 #[derive(Debug)]
-pub(crate) struct Kernel {
-    pub engine: Arc<Shared>,
+pub(crate) struct ChaosFuse {
+    pub engine: Arc<SharedEngine>,
     /// The caller for all requests of this mount. Each request fills in its own `pid`.
     pub caller: Caller,
 }
 
-impl Kernel {
+impl ChaosFuse {
     /// Mounts the filesystem. The returned session answers requests once it is run, on a single thread, so
     /// that they stay in order.
-    pub fn mount(self, source: &str, mountpoint: &Path) -> io::Result<Session<Kernel>> {
+    pub fn mount(self, source: &str, mountpoint: &Path) -> io::Result<Session<ChaosFuse>> {
         let mut config = fuser::Config::default();
         config.mount_options =
             vec![MountOption::FSName(source.to_owned()), MountOption::CUSTOM(format!("subtype={SUBTYPE}"))];
@@ -64,11 +64,11 @@ impl Kernel {
         })
     }
 
-    fn ask(&self, header: &Header, file: INodeNo, what: What, reply: Reply) {
+    fn ask(&self, header: &Header, file: INodeNo, what: What, reply: ChaosReply) {
         self.ask_with(header, file, what, &[], reply);
     }
 
-    fn ask_with(&self, header: &Header, file: INodeNo, what: What, bytes: &[u8], reply: Reply) {
+    fn ask_with(&self, header: &Header, file: INodeNo, what: What, bytes: &[u8], reply: ChaosReply) {
         let caller = Caller { pid: header.pid(), ..self.caller };
         self.engine.submit(Request { caller, file: FileId(file.0), what, bytes: bytes.into() }, reply);
     }
@@ -110,7 +110,7 @@ fn timespec(time: Option<TimeOrNow>) -> Timespec {
     exact.unwrap_or(special(UTIME_OMIT))
 }
 
-impl fuser::Filesystem for Kernel {
+impl fuser::Filesystem for ChaosFuse {
     /// Not supported, because the engine polls the callers' signals itself.
     fn interrupt(&self, _: &fuser::Request, _: fuser::RequestId) -> Result<(), fuser::Errno> {
         Err(fuser::Errno::ENOSYS)
@@ -127,11 +127,11 @@ impl fuser::Filesystem for Kernel {
     }
 
     fn lookup(&self, header: &Header, file: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        self.ask(header, file, What::Lookup { name: name.into() }, Reply::Entry(reply));
+        self.ask(header, file, What::Lookup { name: name.into() }, ChaosReply::Entry(reply));
     }
 
     fn getattr(&self, header: &Header, file: INodeNo, handle: Option<FileHandle>, reply: ReplyAttr) {
-        self.ask(header, file, What::Stat { handle: handle.map(|handle| handle.0) }, Reply::Attr(reply));
+        self.ask(header, file, What::Stat { handle: handle.map(|handle| handle.0) }, ChaosReply::Attr(reply));
     }
 
     fn setattr(
@@ -158,11 +158,11 @@ impl fuser::Filesystem for Kernel {
         let times = (size.is_none() && accessed.or(modified).is_some()).then_some(times);
         let wanted = Wanted { mode, uid, gid, size, times };
         let what = What::SetAttr { handle: handle.map(|handle| handle.0), wanted };
-        self.ask(header, file, what, Reply::Attr(reply));
+        self.ask(header, file, what, ChaosReply::Attr(reply));
     }
 
     fn readlink(&self, header: &Header, file: INodeNo, reply: ReplyData) {
-        self.ask(header, file, What::ReadLink, Reply::Data(reply));
+        self.ask(header, file, What::ReadLink, ChaosReply::Data(reply));
     }
 
     fn mknod(
@@ -176,7 +176,7 @@ impl fuser::Filesystem for Kernel {
         owner: Owner,
         reply: ReplyEntry,
     ) {
-        self.ask(header, file, make(name, New::Node { device }, mode, owner), Reply::Entry(reply));
+        self.ask(header, file, make(name, New::Node { device }, mode, owner), ChaosReply::Entry(reply));
     }
 
     fn mkdir(
@@ -189,7 +189,7 @@ impl fuser::Filesystem for Kernel {
         owner: Owner,
         reply: ReplyEntry,
     ) {
-        self.ask(header, file, make(name, New::Directory, mode, owner), Reply::Entry(reply));
+        self.ask(header, file, make(name, New::Directory, mode, owner), ChaosReply::Entry(reply));
     }
 
     fn symlink(
@@ -201,7 +201,7 @@ impl fuser::Filesystem for Kernel {
         owner: Owner,
         reply: ReplyEntry,
     ) {
-        self.ask(header, file, make(name, New::Symlink(target.into()), 0, owner), Reply::Entry(reply));
+        self.ask(header, file, make(name, New::Symlink(target.into()), 0, owner), ChaosReply::Entry(reply));
     }
 
     fn create(
@@ -216,15 +216,30 @@ impl fuser::Filesystem for Kernel {
         owner: Owner,
         reply: ReplyCreate,
     ) {
-        self.ask(header, file, make(name, New::File(open_flags(flags)), mode, owner), Reply::Create(reply));
+        self.ask(
+            header,
+            file,
+            make(name, New::File(open_flags(flags)), mode, owner),
+            ChaosReply::Create(reply),
+        );
     }
 
     fn unlink(&self, header: &Header, file: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        self.ask(header, file, What::Remove { name: name.into(), is_directory: false }, Reply::Empty(reply));
+        self.ask(
+            header,
+            file,
+            What::Remove { name: name.into(), is_directory: false },
+            ChaosReply::Empty(reply),
+        );
     }
 
     fn rmdir(&self, header: &Header, file: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        self.ask(header, file, What::Remove { name: name.into(), is_directory: true }, Reply::Empty(reply));
+        self.ask(
+            header,
+            file,
+            What::Remove { name: name.into(), is_directory: true },
+            ChaosReply::Empty(reply),
+        );
     }
 
     fn rename(
@@ -240,16 +255,16 @@ impl fuser::Filesystem for Kernel {
     ) {
         let flags = RenameFlags::from_bits_retain(flags.bits());
         let what = What::Rename { name: name.into(), to: FileId(to.0), new_name: new_name.into(), flags };
-        self.ask(header, file, what, Reply::Empty(reply));
+        self.ask(header, file, what, ChaosReply::Empty(reply));
     }
 
     fn link(&self, header: &Header, target: INodeNo, file: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let what = What::Link { name: name.into(), target: FileId(target.0) };
-        self.ask(header, file, what, Reply::Entry(reply));
+        self.ask(header, file, what, ChaosReply::Entry(reply));
     }
 
     fn open(&self, header: &Header, file: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
-        self.ask(header, file, What::Open(open_flags(flags.0)), Reply::Open(reply));
+        self.ask(header, file, What::Open(open_flags(flags.0)), ChaosReply::Open(reply));
     }
 
     fn read(
@@ -264,7 +279,7 @@ impl fuser::Filesystem for Kernel {
         reply: ReplyData,
     ) {
         let what = What::Read { handle: handle.0, offset, size: size as usize };
-        self.ask(header, file, what, Reply::Data(reply));
+        self.ask(header, file, what, ChaosReply::Data(reply));
     }
 
     fn write(
@@ -285,7 +300,7 @@ impl fuser::Filesystem for Kernel {
             open_flags(flags.0).contains(OFlags::APPEND) && !how.contains(WriteFlags::FUSE_WRITE_CACHE);
         let clears_set_id = how.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID);
         let what = What::Write { handle: handle.0, offset: (!appends).then_some(offset), clears_set_id };
-        self.ask_with(header, file, what, bytes, Reply::Write(reply));
+        self.ask_with(header, file, what, bytes, ChaosReply::Write(reply));
     }
 
     fn fallocate(
@@ -300,11 +315,11 @@ impl fuser::Filesystem for Kernel {
     ) {
         let flags = FallocateFlags::from_bits_retain(mode.cast_unsigned());
         let what = What::Allocate { handle: handle.0, offset, length, flags };
-        self.ask(header, file, what, Reply::Empty(reply));
+        self.ask(header, file, what, ChaosReply::Empty(reply));
     }
 
     fn flush(&self, header: &Header, file: INodeNo, handle: FileHandle, owner: LockOwner, reply: ReplyEmpty) {
-        self.ask(header, file, What::Close { handle: handle.0, owner: owner.0 }, Reply::Empty(reply));
+        self.ask(header, file, What::Close { handle: handle.0, owner: owner.0 }, ChaosReply::Empty(reply));
     }
 
     fn release(
@@ -317,15 +332,15 @@ impl fuser::Filesystem for Kernel {
         _: bool,
         reply: ReplyEmpty,
     ) {
-        self.ask(header, file, What::Release { handle: handle.0 }, Reply::Empty(reply));
+        self.ask(header, file, What::Release { handle: handle.0 }, ChaosReply::Empty(reply));
     }
 
     fn fsync(&self, header: &Header, file: INodeNo, handle: FileHandle, only_data: bool, reply: ReplyEmpty) {
-        self.ask(header, file, What::Sync { handle: handle.0, only_data }, Reply::Empty(reply));
+        self.ask(header, file, What::Sync { handle: handle.0, only_data }, ChaosReply::Empty(reply));
     }
 
     fn opendir(&self, header: &Header, file: INodeNo, _: OpenFlags, reply: ReplyOpen) {
-        self.ask(header, file, What::Open(OFlags::RDONLY), Reply::OpenDirectory(reply));
+        self.ask(header, file, What::Open(OFlags::RDONLY), ChaosReply::OpenDirectory(reply));
     }
 
     fn readdir(
@@ -336,7 +351,7 @@ impl fuser::Filesystem for Kernel {
         offset: u64,
         reply: ReplyDirectory,
     ) {
-        self.ask(header, file, What::List { handle: handle.0, offset }, Reply::Directory(reply));
+        self.ask(header, file, What::List { handle: handle.0, offset }, ChaosReply::Directory(reply));
     }
 
     fn releasedir(
@@ -347,7 +362,7 @@ impl fuser::Filesystem for Kernel {
         _: OpenFlags,
         reply: ReplyEmpty,
     ) {
-        self.ask(header, file, What::Release { handle: handle.0 }, Reply::Empty(reply));
+        self.ask(header, file, What::Release { handle: handle.0 }, ChaosReply::Empty(reply));
     }
 
     fn fsyncdir(
@@ -358,24 +373,29 @@ impl fuser::Filesystem for Kernel {
         only_data: bool,
         reply: ReplyEmpty,
     ) {
-        self.ask(header, file, What::Sync { handle: handle.0, only_data }, Reply::Empty(reply));
+        self.ask(header, file, What::Sync { handle: handle.0, only_data }, ChaosReply::Empty(reply));
     }
 
     fn statfs(&self, header: &Header, file: INodeNo, reply: ReplyStatfs) {
-        self.ask(header, file, What::StatFs, Reply::StatFs(reply));
+        self.ask(header, file, What::StatFs, ChaosReply::StatFs(reply));
     }
 
     fn access(&self, header: &Header, file: INodeNo, mask: AccessFlags, reply: ReplyEmpty) {
         let what = What::Access(Access::from_bits_retain(mask.bits().cast_unsigned()));
-        self.ask(header, file, what, Reply::Empty(reply));
+        self.ask(header, file, what, ChaosReply::Empty(reply));
     }
 
-    fn getxattr(&self, header: &Header, file: INodeNo, name: &OsStr, room: u32, reply: ReplyXattr) {
-        self.ask(header, file, What::GetXattr { name: Some(name.into()) }, Reply::Xattr(reply, room));
+    fn getxattr(&self, header: &Header, file: INodeNo, name: &OsStr, buffer_size: u32, reply: ReplyXattr) {
+        self.ask(
+            header,
+            file,
+            What::GetXattr { name: Some(name.into()) },
+            ChaosReply::Xattr(reply, buffer_size),
+        );
     }
 
-    fn listxattr(&self, header: &Header, file: INodeNo, room: u32, reply: ReplyXattr) {
-        self.ask(header, file, What::GetXattr { name: None }, Reply::Xattr(reply, room));
+    fn listxattr(&self, header: &Header, file: INodeNo, buffer_size: u32, reply: ReplyXattr) {
+        self.ask(header, file, What::GetXattr { name: None }, ChaosReply::Xattr(reply, buffer_size));
     }
 
     fn setxattr(
@@ -389,11 +409,17 @@ impl fuser::Filesystem for Kernel {
         reply: ReplyEmpty,
     ) {
         let flags = Some(XattrFlags::from_bits_retain(flags.cast_unsigned()));
-        self.ask_with(header, file, What::SetXattr { name: name.into(), flags }, bytes, Reply::Empty(reply));
+        self.ask_with(
+            header,
+            file,
+            What::SetXattr { name: name.into(), flags },
+            bytes,
+            ChaosReply::Empty(reply),
+        );
     }
 
     fn removexattr(&self, header: &Header, file: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        self.ask(header, file, What::SetXattr { name: name.into(), flags: None }, Reply::Empty(reply));
+        self.ask(header, file, What::SetXattr { name: name.into(), flags: None }, ChaosReply::Empty(reply));
     }
 
     fn getlk(
@@ -409,7 +435,7 @@ impl fuser::Filesystem for Kernel {
         reply: ReplyLock,
     ) {
         let lock = self.lock(handle, owner, (start, end), kind, pid);
-        self.ask(header, file, What::TestLock(lock), Reply::Lock(reply));
+        self.ask(header, file, What::TestLock(lock), ChaosReply::Lock(reply));
     }
 
     fn setlk(
@@ -427,6 +453,6 @@ impl fuser::Filesystem for Kernel {
     ) {
         let lock = self.lock(handle, owner, (start, end), kind, pid);
         let what = if kind == UNLOCK { What::Unlock(lock) } else { What::Lock { lock, waits } };
-        self.ask(header, file, what, Reply::Empty(reply));
+        self.ask(header, file, what, ChaosReply::Empty(reply));
     }
 }

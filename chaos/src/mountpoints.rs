@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use eggs_mount_point::{Mounted, check_directory, full};
 
-use crate::error::{At as _, Error, Result};
+use crate::error::{Error, Result, WithSubject as _};
 
 /// The filesystem type of chaos mounts in the mount table, after `fuse.`.
 pub(crate) const SUBTYPE: &str = "eggs-chaos";

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use eggs_chaos_core::{Cause, Knobs, Line, Plan, Schedule};
 
-use crate::error::{At as _, Error, Result};
+use crate::error::{Error, Result, WithSubject as _};
 use crate::hunt::CLIENTS_MAX;
 
 const LINE_BYTES_MAX: u64 = 1 << 20;

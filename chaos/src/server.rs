@@ -19,11 +19,11 @@ use parking_lot::{Condvar, Mutex};
 use serde::{Deserialize, Serialize};
 
 use crate::backing::{Backing, DEAD};
-use crate::engine::{Engine, Shared};
-use crate::error::{At as _, Error, Result};
+use crate::engine::{Engine, SharedEngine};
+use crate::error::{Error, Result, WithSubject as _};
 use crate::filesystem::Filesystem;
-use crate::journal::{Log, LogPlace, Trace};
-use crate::kernel::Kernel;
+use crate::journal::{LogPlace, MountLog, Trace};
+use crate::kernel::ChaosFuse;
 use crate::mountpoints;
 use crate::request::{Caller, MountId};
 use crate::socket::{Order, POLL, Response, TIMEOUT, Wire};
@@ -95,7 +95,7 @@ impl Mounts {
 pub(crate) struct Server {
     name: String,
     listener: UnixListener,
-    pub engine: Arc<Shared>,
+    pub engine: Arc<SharedEngine>,
     /// It is locked before the engine, never after.
     mounts: Mutex<Mounts>,
     left: Condvar,
@@ -113,8 +113,10 @@ impl Server {
         schedule: Option<Schedule>,
         ends_process: bool,
     ) -> Result<Arc<Server>> {
-        let engine =
-            Arc::new(Shared::new(Filesystem::new(Backing::new(root).at("the backing")?, world), schedule));
+        let engine = Arc::new(SharedEngine::new(
+            Filesystem::new(Backing::new(root).at("the backing")?, world),
+            schedule,
+        ));
         let server = Arc::new(Server {
             name,
             listener,
@@ -179,7 +181,7 @@ impl Server {
             Some(name) => parse_client(name).at(name)?,
             None => mounts.free_name(&self.engine.lock()?.filesystem.world),
         };
-        let log = Log::open(options.log.as_ref(), &name, terminal, options.debug)?;
+        let log = MountLog::open(options.log.as_ref(), &name, terminal, options.debug)?;
         let trace =
             options.trace.as_ref().map_or(Ok(None), |path| self.engine.lock()?.journal.open_trace(path))?;
         let client = self.engine.lock()?.filesystem.world.id_for(&name);
@@ -187,7 +189,7 @@ impl Server {
         let mount = MountId(mounts.made);
         mounts.made += 1;
         let caller = Caller { mount, client, pid: 0, allow_other: options.allow_other };
-        let kernel = Kernel { engine: Arc::clone(&self.engine), caller };
+        let kernel = ChaosFuse { engine: Arc::clone(&self.engine), caller };
         let session = kernel.mount(&self.name, mountpoint).at(mountpoint)?;
         let mounted =
             mountpoints::at(mountpoint)?.ok_or_else(|| Error::at(mountpoint, "it was unmounted at once"))?;

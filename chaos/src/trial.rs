@@ -15,7 +15,7 @@ use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, wa
 
 use crate::backing::open_root;
 use crate::engine::Engine;
-use crate::error::{At as _, Error, Result};
+use crate::error::{Error, Result, WithSubject as _};
 use crate::server::{LOG_LINES_MAX, Server};
 use crate::{LogPlace, MountOptions, Stop, mountpoints, random_seed, socket};
 

@@ -1,12 +1,16 @@
 //! Splits work into batched requests, and restores the order of the results.
 
 /// Size limits for one request.
-pub(crate) struct Cut {
+pub(crate) struct BatchLimits {
     pub bytes_max: usize,
     pub items_max: usize,
 }
 
-pub(crate) fn cut_up<I>(items: Vec<I>, cut: &Cut, bytes_of: impl Fn(&I) -> usize) -> Vec<Vec<I>> {
+pub(crate) fn split_into_batches<I>(
+    items: Vec<I>,
+    cut: &BatchLimits,
+    bytes_of: impl Fn(&I) -> usize,
+) -> Vec<Vec<I>> {
     let mut requests: Vec<Vec<I>> = Vec::new();
     let mut bytes = 0_usize;
     for item in items {
@@ -36,10 +40,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn requests_are_cut_by_bytes_and_by_number() {
-        let cut = Cut { bytes_max: 10, items_max: 3 };
+    fn batches_are_limited_by_bytes_and_item_count() {
+        let cut = BatchLimits { bytes_max: 10, items_max: 3 };
         let sizes = |sizes: &[usize]| {
-            cut_up(sizes.to_vec(), &cut, |&size| size).iter().map(Vec::len).collect::<Vec<_>>()
+            split_into_batches(sizes.to_vec(), &cut, |&size| size).iter().map(Vec::len).collect::<Vec<_>>()
         };
         assert_eq!(sizes(&[4, 4, 4, 1, 1, 1, 1]), [2, 3, 2]);
         assert_eq!(sizes(&[11, 11]), [1, 1], "what is too long alone goes alone");

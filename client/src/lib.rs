@@ -39,7 +39,7 @@ use eggs_client_core::layout::Rules;
 use eggs_proto::ClusterId;
 use parking_lot::Mutex;
 
-use connection::shared::Shared;
+use connection::shared::ClientShared;
 use upkeep::Keepers;
 
 #[doc(hidden)]
@@ -155,7 +155,7 @@ pub use upkeep::{BlockVerdict, Placement, Rewrite};
 /// | administer | [`cluster_map`](Self::cluster_map), [`space`](Self::space), [`users`](Self::users), [`grant`](Self::grant), [`fsck`](Self::fsck) |
 #[derive(Debug, Clone)]
 pub struct Client {
-    shared: Arc<Shared>,
+    shared: Arc<ClientShared>,
     pinned: Arc<Mutex<Option<Pinned>>>,
 }
 
@@ -176,7 +176,7 @@ pub struct Directory {
 
 /// # The connection
 impl Client {
-    fn new(shared: Arc<Shared>) -> Client {
+    fn new(shared: Arc<ClientShared>) -> Client {
         Client { shared, pinned: Arc::default() }
     }
 
@@ -224,7 +224,7 @@ impl Client {
     pub async fn sure_date(&self) -> Result<Time> {
         use eggs_proto::doubt::{self, Doubt};
         let mut doubts = doubt::all(&self.cluster_map().await?).into_iter();
-        match doubts.find(|doubt| matches!(doubt, Doubt::Leap(_) | Doubt::Lead(_))) {
+        match doubts.find(|doubt| matches!(doubt, Doubt::ClockJump(_) | Doubt::Lead(_))) {
             Some(doubt) => Err(ClientError::Invalid(format!(
                 "no lock can be timed now, because {doubt}: see `eggsctl status`"
             ))),

@@ -30,7 +30,7 @@ use crate::error::{ClientError, Refusal, Result, if_found};
 use crate::internal::Internal;
 use crate::names::breadth_first::{DIRECTORIES_AT_ONCE, walk_levels};
 use crate::names::locked_keys::check_may_replace;
-use crate::names::path::Path;
+use crate::names::path::ParsedPath;
 use crate::names::removals::PUBLISH_PAUSE;
 use crate::settings::expiry::check_staged;
 use crate::settings::handover::{DroppedPolicy, Handover};
@@ -86,7 +86,7 @@ pub enum PublishError {
 }
 
 /// A directory of the old tree.
-struct Old {
+struct OldTreeDirectory {
     inode: InodeId,
     parent: InodeId,
     name: Bytes,
@@ -106,7 +106,7 @@ impl Metadata {
 }
 
 /// Returns `path` as bytes, with `below` appended.
-fn bytes(path: &Path, below: &[u8]) -> Vec<u8> {
+fn bytes(path: &ParsedPath, below: &[u8]) -> Vec<u8> {
     let names = path.names.iter().flat_map(|name| [b"/", &name[..]].concat());
     names.chain(below.iter().copied()).collect()
 }
@@ -138,7 +138,7 @@ impl Client {
         destination: &'a [u8],
     ) -> BoxFuture<'a, Result<Publication, PublishError>> {
         Box::pin(async move {
-            let paths = (Path::parse(staging)?, Path::parse(destination)?);
+            let paths = (ParsedPath::parse(staging)?, ParsedPath::parse(destination)?);
             let what = paths.1.to_string();
             if paths.0.names == paths.1.names {
                 let reason = "source and destination are the same file";
@@ -229,8 +229,8 @@ impl Client {
     /// kept.
     async fn take_place(
         &self,
-        (destination, old): (&Path, &Resolved),
-        (staging, new): (&Path, &Resolved),
+        (destination, old): (&ParsedPath, &Resolved),
+        (staging, new): (&ParsedPath, &Resolved),
     ) -> Result<Vec<DroppedPolicy>> {
         let exchange =
             self.exchange_expected(bytes(staging, b""), bytes(destination, b""), (new.inode, old.inode));
@@ -278,26 +278,27 @@ impl Client {
         tokio::time::sleep(PUBLISH_PAUSE).await;
         if self.found(path).await?.is_none_or(|found| found.inode != top.inode) {
             // The tree was rescued, or another call has removed it.
-            return or_gone(self.cancel_removal(top.inode, began).await);
+            return ignore_not_found(self.cancel_removal(top.inode, began).await);
         }
         let what = String::from_utf8_lossy(path).into_owned();
         self.empty_tree(&top).await.map_err(|error| error.on(&what))?;
-        or_gone(self.rmdir(path).await)
+        ignore_not_found(self.rmdir(path).await)
     }
 
     async fn empty_tree(&self, top: &Resolved) -> Result<()> {
         for level in self.remove_files(top).await?.into_iter().skip(1).rev() {
-            let removed = stream::iter(level)
-                .map(|old| async move { or_gone(self.names_in(old.parent, "")?.rmdir(old.name).await) });
+            let removed = stream::iter(level).map(|old| async move {
+                ignore_not_found(self.names_in(old.parent, "")?.rmdir(old.name).await)
+            });
             removed.buffer_unordered(DIRECTORIES_AT_ONCE).try_collect::<()>().await?;
         }
         Ok(())
     }
 
     /// Removes everything in a tree except the directories, and returns the directories grouped by depth.
-    async fn remove_files(&self, top: &Resolved) -> Result<Vec<Vec<Old>>> {
-        let mut levels: Vec<Vec<Old>> = Vec::new();
-        let top = vec![Old { inode: top.inode, parent: top.directory, name: Bytes::new() }];
+    async fn remove_files(&self, top: &Resolved) -> Result<Vec<Vec<OldTreeDirectory>>> {
+        let mut levels: Vec<Vec<OldTreeDirectory>> = Vec::new();
+        let top = vec![OldTreeDirectory { inode: top.inode, parent: top.directory, name: Bytes::new() }];
         let add = |depth: usize, old| {
             levels.resize_with(depth + 1, Vec::new);
             levels[depth].push(old);
@@ -307,7 +308,10 @@ impl Client {
     }
 
     /// Removes the files in a directory. Returns the directory and its subdirectories.
-    fn enter_old(&self, old: Old) -> BoxFuture<'_, Result<(Old, Vec<Old>)>> {
+    fn enter_old(
+        &self,
+        old: OldTreeDirectory,
+    ) -> BoxFuture<'_, Result<(OldTreeDirectory, Vec<OldTreeDirectory>)>> {
         Box::pin(async move {
             let mut below = Vec::new();
             let entered = async {
@@ -322,16 +326,16 @@ impl Client {
                     let mut files = Vec::new();
                     for Entry { name, target, .. } in page {
                         if target.is_directory() {
-                            below.push(Old { inode: target, parent: old.inode, name });
+                            below.push(OldTreeDirectory { inode: target, parent: old.inode, name });
                         } else {
                             files.push(name);
                         }
                     }
-                    directory.unlink_many(files).await.into_iter().try_for_each(or_gone)?;
+                    directory.unlink_many(files).await.into_iter().try_for_each(ignore_not_found)?;
                 }
                 Ok(())
             };
-            or_gone(entered.await)?;
+            ignore_not_found(entered.await)?;
             Ok((old, below))
         })
     }
@@ -344,10 +348,10 @@ impl<'a> Internal<'a> {
         Box::pin(async move {
             let top = parent.lookup(name).await?;
             if !top.inode.is_directory() {
-                return or_gone(parent.remove_file(name).await);
+                return ignore_not_found(parent.remove_file(name).await);
             }
             self.0.empty_tree(&top).await?;
-            or_gone(parent.rmdir(name).await)
+            ignore_not_found(parent.rmdir(name).await)
         })
     }
 }
@@ -375,13 +379,13 @@ fn has_versioning(old: &Resolved) -> bool {
 
 /// Returns the path that the old tree has while it is being removed. A very long name is truncated at the
 /// front, so that the result never equals `staging`.
-fn replaced_path(staging: &Path) -> Option<Vec<u8>> {
+fn replaced_path(staging: &ParsedPath) -> Option<Vec<u8>> {
     let (parent, name) = staging.clone().split()?;
     let end = &name[name.len().saturating_sub(NAME_BYTES_MAX - REPLACED.len())..];
     Some(bytes(&parent, &[b"/", end, REPLACED].concat()))
 }
 
 /// Treats a name that another program has already removed as successfully removed.
-fn or_gone<T>(removed: Result<T>) -> Result<()> {
+fn ignore_not_found<T>(removed: Result<T>) -> Result<()> {
     if_found(removed).map(drop)
 }

@@ -17,9 +17,9 @@ mod state;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use eggs_backup_core::lines::Review;
-use eggs_backup_core::writer::{Plan, Sizes};
-use eggs_backup_core::{BackupError, Keep, Writer, choose, place};
+use eggs_backup_core::lines::BackupReview;
+use eggs_backup_core::writer::{BackupSizeLimits, BackupWriterConfig};
+use eggs_backup_core::{BackupError, BackupWriter, CutRetention, choose, place};
 use eggs_client::upkeep::ServedPlace;
 use eggs_daemon::BoxFuture;
 use eggs_proto::pb::change_backups::Change;
@@ -118,7 +118,7 @@ async fn scrub(context: &Context, id: BlockServiceId) {
 
 async fn scrub_newest(context: &Context, id: BlockServiceId) -> Result<(), BackupError> {
     let served = context.upkeep.backup_place(id);
-    let listing = place::Listing::read(&served).await?;
+    let listing = place::PlaceListing::read(&served).await?;
     let Some(&number) = listing.manifests().last() else { return Ok(()) };
     let manifest = place::read_manifest(&served, number).await?;
     place::scrub(&served, &manifest).await
@@ -129,11 +129,17 @@ async fn scrub_newest(context: &Context, id: BlockServiceId) -> Result<(), Backu
 async fn open(
     context: &Context,
     place: BlockServiceId,
-    keep: Keep,
-) -> Result<Writer<ServedPlace>, BackupError> {
+    keep: CutRetention,
+) -> Result<BackupWriter<ServedPlace>, BackupError> {
     let groups = ShardId::all().map(GroupId::from).chain([GroupId::CROSSDIR]).collect();
-    let plan = Plan { cluster: context.registry.cluster(), place, groups, keep, sizes: Sizes::default() };
-    let open = || Box::pin(Writer::open(context.upkeep.backup_place(place), plan.clone(), context));
+    let plan = BackupWriterConfig {
+        cluster: context.registry.cluster(),
+        place,
+        groups,
+        keep,
+        sizes: BackupSizeLimits::default(),
+    };
+    let open = || Box::pin(BackupWriter::open(context.upkeep.backup_place(place), plan.clone(), context));
     let mut writer = match open().await {
         Err(error) if note_if_ahead(context, place, &error).await => open().await?,
         opened => opened?,
@@ -150,7 +156,7 @@ async fn note_if_ahead(context: &Context, place: BlockServiceId, error: &BackupE
     let change = Some(Change::NoteNewer(pb::NewerBackup { block_service: place.0, cut: cut.0 }));
     let is_noted = context.registry.call(Op::ChangeBackups(pb::ChangeBackups { change })).await.is_ok();
     context.map.refresh();
-    let is_known = context.until(|map| Review::of(map).known_until >= cut);
+    let is_known = context.until(|map| BackupReview::of(map).known_until >= cut);
     is_noted && tokio::time::timeout(INTERVAL, is_known).await.is_ok()
 }
 
@@ -158,7 +164,7 @@ async fn note_if_ahead(context: &Context, place: BlockServiceId, error: &BackupE
 async fn check_if_asked(
     context: &Context,
     id: BlockServiceId,
-    writer: &mut Writer<ServedPlace>,
+    writer: &mut BackupWriter<ServedPlace>,
     map: &pb::ClusterMapReply,
 ) -> Result<(), BackupError> {
     let Some(settings) = &map.backup_settings else { return Ok(()) };

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use eggs_client::upkeep::{Claim, Claims};
+use eggs_client::upkeep::{Claim, ClaimFinder};
 use eggs_client::{ClientError, Entry};
 use eggs_proto::InodeId;
 use eggs_proto::limits::LEVEL_PAST;
@@ -16,7 +16,7 @@ pub(crate) const POLICIES_FRESH: Duration = Duration::from_secs(10);
 
 /// Each job and each round has its own, so it sees what was changed before it began.
 #[derive(Debug, Default)]
-pub(crate) struct RecentClaims(Mutex<Option<(Instant, Arc<Claims>)>>);
+pub(crate) struct RecentClaims(Mutex<Option<(Instant, Arc<ClaimFinder>)>>);
 
 impl RecentClaims {
     /// As [`ClaimFinder::on`].
@@ -33,7 +33,7 @@ impl RecentClaims {
         self.search(context).await?.on(version, listed).await
     }
 
-    async fn search(&self, context: &Context) -> Result<Arc<Claims>, ClientError> {
+    async fn search(&self, context: &Context) -> Result<Arc<ClaimFinder>, ClientError> {
         let mut recent = self.0.lock().await;
         if let Some((_, search)) = recent.as_ref().filter(|(since, _)| since.elapsed() < POLICIES_FRESH) {
             return Ok(Arc::clone(search));

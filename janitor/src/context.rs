@@ -17,7 +17,7 @@ use eggs_janitor_core::share::Headway;
 use eggs_janitor_core::tiers::{Spent, Step};
 use eggs_janitor_core::totals::Propagated;
 use eggs_janitor_core::{Disks, Share};
-use eggs_proto::doubt::Destruction;
+use eggs_proto::doubt::DestructiveWork;
 use eggs_proto::limits::{GRACE, LEVEL_LOANS, LEVEL_MOVES_IN_WRITING, LEVEL_PAST, NOTHING_AT_RISK};
 use eggs_proto::pb::JanitorTaskKind::{JanitorTaskCollect, JanitorTaskRepair};
 use eggs_proto::pb::registry_reply::Result as Answer;
@@ -170,7 +170,7 @@ impl Context {
 
     /// Whether the past is collected, because the cluster is not in doubt.
     pub fn collects(&self) -> bool {
-        self.has_past() && !Destruction::Collection.waits(&self.map.get())
+        self.has_past() && !DestructiveWork::Collection.waits(&self.map.get())
     }
 
     /// How long everything is kept after its death.
@@ -248,7 +248,7 @@ impl Context {
     /// Whether the janitor makes moves that nobody has asked for and that add no safety. While nothing is
     /// erased, they would fill the disks.
     pub fn may_tidy(&self) -> bool {
-        !self.are_backups_overdue() && !Destruction::Erasure.waits(&self.map.get())
+        !self.are_backups_overdue() && !DestructiveWork::Erasure.waits(&self.map.get())
     }
 
     /// Counts a step towards what may be sent to buckets in a day.

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use eggs_backup_core::Source as _;
+use eggs_backup_core::BackupSource as _;
 use eggs_client::upkeep::BlockVerdict;
 use eggs_janitor_core::{Presence, SpanKey, gate};
 use eggs_proto::limits::SHARDS;

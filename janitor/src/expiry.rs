@@ -18,7 +18,7 @@ use eggs_client::{Census, ClientError};
 use eggs_janitor_core::expiry::Expiry;
 use eggs_janitor_core::places::Places;
 use eggs_janitor_core::tiers::Pace;
-use eggs_proto::doubt::Destruction;
+use eggs_proto::doubt::DestructiveWork;
 use eggs_proto::limits::LEVEL_NEEDS;
 use eggs_proto::retention::ALL_TIME;
 use eggs_proto::{InodeId, ShardId, Time, pb};
@@ -53,7 +53,7 @@ pub(crate) async fn run(context: &Context) {
 }
 
 fn may_delete(context: &Context, map: &pb::ClusterMapReply) -> bool {
-    context.is_chosen(map) && map.level >= LEVEL_NEEDS && !Destruction::Collection.waits(map)
+    context.is_chosen(map) && map.level >= LEVEL_NEEDS && !DestructiveWork::Collection.waits(map)
 }
 
 /// Whether a directory has `expire` of its own, or had it recently.

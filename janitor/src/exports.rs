@@ -26,7 +26,7 @@ use eggs_janitor_core::exports::{
     Entries, WAIT_MAX, WATCHED_FOR, is_assigned, is_foreign, is_in_transition, watched_for,
 };
 use eggs_proto::backups;
-use eggs_proto::doubt::Destruction;
+use eggs_proto::doubt::DestructiveWork;
 use eggs_proto::limits::{LEVEL_DRIVES, LEVEL_NEEDS, LEVEL_TIERS, PATH_BYTES_MAX};
 use eggs_proto::pb::ExportOutcome;
 use eggs_proto::tiers::birthmarks;
@@ -121,7 +121,7 @@ impl Observer for Watcher {
     }
 
     fn has_stopped(&self) -> bool {
-        !is_own(&self.context, self.export) || Destruction::Export.waits(&self.context.map.get())
+        !is_own(&self.context, self.export) || DestructiveWork::Export.waits(&self.context.map.get())
     }
 }
 
@@ -178,7 +178,7 @@ async fn own_exports_after(context: &Context, pause: Duration) -> Vec<pb::Export
     let map = context.map.get();
     // After a restore or a start from older metadata, the bucket may have the only copy of newer files
     // (RG-39).
-    let waits = Destruction::Export.waits(&map) || backups::are_unchecked(&map);
+    let waits = DestructiveWork::Export.waits(&map) || backups::are_unchecked(&map);
     if context.upkeep_share() == Share::NONE || map.level < LEVEL_TIERS || waits {
         return Vec::new();
     }

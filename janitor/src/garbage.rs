@@ -14,7 +14,7 @@ use eggs_daemon::registry::RegistryCallError;
 use eggs_janitor_core::garbage::{Referred, Return, last_file, returns, share};
 use eggs_janitor_core::gate::{self, Disposal};
 use eggs_janitor_core::{Disks, Share};
-use eggs_proto::doubt::Destruction;
+use eggs_proto::doubt::DestructiveWork;
 use eggs_proto::{BlockServiceId, InodeId, ShardId, Time, backups, pb};
 use futures_util::stream::{self, StreamExt};
 use parking_lot::Mutex;
@@ -97,7 +97,7 @@ impl Round {
         let round = Mutex::new(Round { next, ..Round::default() });
         collect_next(context, &round).await;
         let backed_up = std::mem::take(&mut round.lock().backed_up);
-        if !backed_up.is_empty() && !Destruction::Erasure.waits(&map) {
+        if !backed_up.is_empty() && !DestructiveWork::Erasure.waits(&map) {
             if context.works() {
                 context.backups.catch_up().await;
             } else {
@@ -186,7 +186,7 @@ pub(crate) async fn follow_others(context: &Context) {
 async fn follow_doubts(context: &Context) {
     let mut seen = 0;
     loop {
-        seen = changed(context, seen, |map| Destruction::Erasure.waits(map).into()).await;
+        seen = changed(context, seen, |map| DestructiveWork::Erasure.waits(map).into()).await;
         context.garbage.notify_one();
     }
 }
@@ -250,7 +250,7 @@ async fn collect_next(context: &Context, round: &Mutex<Round>) {
     let map = &context.map.get();
     let promises = &context.backups.promises(map);
     let of_shard = |shard: ShardId| async move {
-        let horizon = if Destruction::Erasure.waits(map) {
+        let horizon = if DestructiveWork::Erasure.waits(map) {
             // The shard lists nothing then, but still says whether it is sure of its loans.
             Some(pb::GarbageHorizon::default())
         } else if context.is_chosen(map) {

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use eggs_janitor_core::lost::{Limits, Watch, count_hosts, silent};
 use eggs_janitor_core::{Disks, Presence, gate};
-use eggs_proto::doubt::Destruction;
+use eggs_proto::doubt::DestructiveWork;
 use eggs_proto::pb::registry_request::Op;
 use eggs_proto::text::count;
 use eggs_proto::{BlockServiceId, Time, flags, pb};
@@ -47,7 +47,7 @@ pub(crate) async fn run(context: &Context) {
 /// After a restore, disks are away until people bring them back, so none is given up before an admin has
 /// looked (RG-39).
 fn in_force(limits: Limits, map: &pb::ClusterMapReply) -> Limits {
-    Limits { after: limits.after.filter(|_| !Destruction::GivingUp.waits(map)), ..limits }
+    Limits { after: limits.after.filter(|_| !DestructiveWork::WriteOff.waits(map)), ..limits }
 }
 
 /// How many disks are given up at once without being asked, in words.

@@ -250,7 +250,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_open_cluster_asks_for_the_secret_and_a_closed_one_for_a_role() {
+    fn open_cluster_requires_secret_and_closed_cluster_requires_role() {
         let known = |role| Caller::known("x", role);
         for needs in [Needs::READER, Needs::WRITER, Needs::ADMIN] {
             assert!(Caller::Anybody.may(needs, false), "{needs:?}");
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_says_what_is_missing() {
+    fn permission_error_names_the_missing_role() {
         let words = |role, needs| {
             let caller = Caller::known("rita", role);
             caller.refusal(pb::Error::default(), purpose::WRITE, needs).message

@@ -32,10 +32,10 @@ pub fn is_acl(name: &[u8]) -> bool {
 /// A valid ACL. Stored as a 32-bit version followed by the entries, ordered by tag. All numbers are
 /// little-endian.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Acl(Vec<Entry>);
+pub struct PosixAcl(Vec<AclEntry>);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Entry {
+struct AclEntry {
     tag: u16,
     /// Read, write and execute, as in a mode.
     rights: u16,
@@ -43,15 +43,15 @@ struct Entry {
     id: u32,
 }
 
-impl Acl {
+impl PosixAcl {
     /// Parses an ACL. Returns `None` if the bytes are not a valid ACL.
-    pub fn parse(value: &[u8]) -> Option<Acl> {
+    pub fn parse(value: &[u8]) -> Option<PosixAcl> {
         let (entries, rest) = value.strip_prefix(&VERSION.to_le_bytes())?.as_chunks::<8>();
         let entry = |bytes: &[u8; 8]| {
             let word = u64::from_le_bytes(*bytes);
-            Entry { tag: word as u16, rights: (word >> 16) as u16, id: (word >> 32) as u32 }
+            AclEntry { tag: word as u16, rights: (word >> 16) as u16, id: (word >> 32) as u32 }
         };
-        Some(Acl(entries.iter().map(entry).collect())).filter(|acl| rest.is_empty() && acl.is_valid())
+        Some(PosixAcl(entries.iter().map(entry).collect())).filter(|acl| rest.is_empty() && acl.is_valid())
     }
 
     fn is_valid(&self) -> bool {
@@ -80,7 +80,7 @@ impl Acl {
 
     /// Returns `mode` with its nine permission bits replaced by the bits that this ACL implies.
     pub fn applied_to(&self, mode: u32) -> u32 {
-        let bits = |entry: &Entry| Some(u32::from(entry.rights) << self.shift_in_mode(entry.tag)?);
+        let bits = |entry: &AclEntry| Some(u32::from(entry.rights) << self.shift_in_mode(entry.tag)?);
         self.0.iter().filter_map(bits).fold(mode & !0o777, |mode, bits| mode | bits)
     }
 
@@ -99,25 +99,25 @@ impl Acl {
 
 /// The attributes that determine who may access an inode.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Protection {
+pub struct InodePermissions {
     pub mode: u32,
     pub uid: u32,
     pub gid: u32,
-    pub acl: Option<Acl>,
+    pub acl: Option<PosixAcl>,
 }
 
-impl Protection {
+impl InodePermissions {
     /// Returns whether a user with these groups has `right`, which is the read, write or execute bit of a
     /// mode (POSIX.1e, 23.1.5).
     pub fn allows(&self, uid: u32, groups: &[u32], right: u32) -> bool {
         if uid == self.uid {
             return self.mode >> 6 & right != 0;
         }
-        let plain = [Entry { tag: GROUP, rights: 0o7, id: 0 }];
+        let plain = [AclEntry { tag: GROUP, rights: 0o7, id: 0 }];
         let entries = self.acl.as_ref().filter(|acl| acl.is_extended()).map_or(&plain[..], |acl| &acl.0);
         let named =
             entries.iter().find(|entry| entry.tag == NAMED_USER && entry.id == uid).map(|entry| entry.rights);
-        let is_member = |entry: &&Entry| match entry.tag {
+        let is_member = |entry: &&AclEntry| match entry.tag {
             GROUP => groups.contains(&self.gid),
             tag => tag == NAMED_GROUP && groups.contains(&entry.id),
         };
@@ -130,16 +130,16 @@ impl Protection {
 /// Returns the effective value of a stored extended attribute on an inode with this mode. The value differs
 /// from `stored` only for an access ACL.
 pub fn current(name: &[u8], stored: &Bytes, mode: u32) -> Bytes {
-    let acl = if name == ACCESS { Acl::parse(stored) } else { None };
+    let acl = if name == ACCESS { PosixAcl::parse(stored) } else { None };
     acl.map_or_else(|| stored.clone(), |acl| acl.encode_with(mode))
 }
 
 /// Returns the access ACL `stored` without the users and groups that the current default ACL, `today`, no
 /// longer names. Entries that deny a right are kept.
 pub fn without_revoked(stored: &[u8], mode: u32, today: Option<&[u8]>) -> Option<Bytes> {
-    let today = today.and_then(Acl::parse).map(|acl| acl.0).unwrap_or_default();
+    let today = today.and_then(PosixAcl::parse).map(|acl| acl.0).unwrap_or_default();
     let of_unnamed = (mode >> 3 | mode) as u16 & 0o5;
-    let mut acl = Acl::parse(stored)?;
+    let mut acl = PosixAcl::parse(stored)?;
     acl.0.retain(|entry| {
         let is_grant = [NAMED_USER, NAMED_GROUP].contains(&entry.tag) && of_unnamed & !entry.rights == 0;
         !is_grant || today.iter().any(|named| named.tag == entry.tag && named.id == entry.id)
@@ -150,7 +150,7 @@ pub fn without_revoked(stored: &[u8], mode: u32, today: Option<&[u8]>) -> Option
 /// Returns the mode for a copy that cannot keep the access ACL `stored`. The mode gives no user a right that
 /// the ACL denied.
 pub fn mode_without(stored: &[u8], mode: u32) -> u32 {
-    let entries = Acl::parse(stored).filter(Acl::is_extended).map(|acl| acl.0).unwrap_or_default();
+    let entries = PosixAcl::parse(stored).filter(PosixAcl::is_extended).map(|acl| acl.0).unwrap_or_default();
     let mask = (mode >> 3) & 0o7;
     entries.iter().fold(mode, |narrowed, entry| {
         let denied = 0o7 & !(u32::from(entry.rights) & mask);
@@ -165,7 +165,7 @@ pub fn mode_without(stored: &[u8], mode: u32) -> u32 {
 
 /// The directory in which an inode is created.
 #[derive(Debug, Clone, Copy)]
-pub struct Parent<'a> {
+pub struct ParentAttributes<'a> {
     pub mode: u32,
     pub gid: u32,
     pub xattrs: &'a [(Bytes, Bytes)],
@@ -192,7 +192,7 @@ pub struct Permissions {
 }
 
 /// Computes the mode, group and ACLs of a new inode, as a local Linux file system would.
-pub fn of_new(parent: Parent<'_>, new: Creation) -> Permissions {
+pub fn of_new(parent: ParentAttributes<'_>, new: Creation) -> Permissions {
     let is_directory = new.kind == InodeType::Directory;
     let gid = if parent.mode & SETGID == 0 { new.gid } else { parent.gid };
     let mode = if is_directory { new.mode | (parent.mode & SETGID) } else { new.mode };
@@ -201,7 +201,7 @@ pub fn of_new(parent: Parent<'_>, new: Creation) -> Permissions {
         return Permissions { mode, gid, xattrs };
     }
     let default = parent.xattrs.iter().find(|(name, _)| name == DEFAULT);
-    let Some(acl) = default.and_then(|(_, value)| Acl::parse(value)) else {
+    let Some(acl) = default.and_then(|(_, value)| PosixAcl::parse(value)) else {
         return Permissions { mode: mode & !new.umask, gid, xattrs };
     };
     let mode = mode & acl.applied_to(mode);
@@ -226,10 +226,10 @@ mod tests {
     }
 
     #[test]
-    fn malformed_acls_are_refused() {
+    fn malformed_acls_are_rejected() {
         let whole = shared(7, 7, 0);
-        assert!(Acl::parse(&whole).is_some());
-        assert!((0..whole.len()).all(|length| Acl::parse(&whole[..length]).is_none()));
+        assert!(PosixAcl::parse(&whole).is_some());
+        assert!((0..whole.len()).all(|length| PosixAcl::parse(&whole[..length]).is_none()));
         let malformed: [&[(u16, u16)]; 4] = [
             &[(OWNER, 7), (NAMED_USER, 7), (GROUP, 0), (OTHERS, 0)],
             &[(OWNER, 7), (GROUP, 0), (NAMED_USER, 7), (MASK, 7), (OTHERS, 0)],
@@ -237,7 +237,7 @@ mod tests {
             &[(OWNER, 7), (3, 0), (GROUP, 0), (MASK, 7), (OTHERS, 0)],
         ];
         for entries in malformed {
-            assert_eq!(Acl::parse(&value(entries)), None, "{entries:?}");
+            assert_eq!(PosixAcl::parse(&value(entries)), None, "{entries:?}");
         }
     }
 
@@ -257,13 +257,13 @@ mod tests {
     }
 
     #[test]
-    fn a_default_acl_takes_the_place_of_the_umask() {
+    fn default_acl_overrides_umask() {
         let xattrs = [(Bytes::from_static(DEFAULT), shared(7, 7, 0))];
-        let parent = Parent { mode: 0o2770, gid: 5, xattrs: &xattrs };
+        let parent = ParentAttributes { mode: 0o2770, gid: 5, xattrs: &xattrs };
         let file = Creation { kind: InodeType::File, mode: 0o666, umask: 0o022, gid: 9 };
         let access = vec![(Bytes::from_static(ACCESS), shared(6, 6, 0))];
         assert_eq!(of_new(parent, file), Permissions { mode: 0o660, gid: 5, xattrs: access });
-        let plain = Parent { mode: 0o770, xattrs: &[], ..parent };
+        let plain = ParentAttributes { mode: 0o770, xattrs: &[], ..parent };
         assert_eq!(of_new(plain, file), Permissions { mode: 0o644, gid: 9, xattrs: Vec::new() });
     }
 }

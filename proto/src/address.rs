@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_host_and_port_are_an_address() {
+    fn only_host_and_port_form_is_valid() {
         for address in ["127.0.0.1:5000", "localhost:1", "[::1]:80"] {
             assert!(is_sound(address), "{address}");
         }
@@ -51,7 +51,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_are_taken_apart() {
+    fn host_is_parsed_and_loopback_is_detected() {
         assert_eq!(["a.example:5000", "[fd00::1]:5000", ""].map(host), ["a.example", "[fd00::1]", ""]);
         for (address, loopback) in [
             ("127.0.0.9:1", Some(true)),

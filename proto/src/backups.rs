@@ -44,7 +44,7 @@ pub fn report(map: &pb::ClusterMapReply) -> Option<&pb::BackupReport> {
 /// Returns the horizon for garbage that may be erased regardless of the state of the backups: garbage on
 /// disks that is older than [`OVERDUE_AFTER`]. Without this, a cluster whose backups fail could never free
 /// space.
-pub fn horizon_without_promises(now: Time) -> pb::GarbageHorizon {
+pub fn unconditional_horizon(now: Time) -> pb::GarbageHorizon {
     pb::GarbageHorizon { disks: now.0.saturating_sub(OVERDUE_AFTER.as_nanos() as u64), buckets: 0 }
 }
 

@@ -14,16 +14,16 @@ use crate::{InodeId, ShardId, pb};
 /// the attribute.
 pub const SPREAD: &[u8] = b"eggs.spread";
 /// The weight that a shard may always reach, however light the other shards are.
-const ROOM: u64 = 49_152;
+const WEIGHT_ALLOWANCE: u64 = 49_152;
 /// Number of files and symlinks that weigh as much as one directory.
-const FILES: u64 = 16;
+const FILES_PER_WEIGHT_UNIT: u64 = 16;
 
 /// Computes a shard's weight from its counters. Deleted inodes count until they are purged or collected.
 pub fn weight(meta: &pb::ShardMetaRow) -> u64 {
     let made = |next: u64| next.saturating_sub(1) % SKIPPED_NUMBERS;
     let directories = made(meta.next_directory).saturating_sub(meta.gone_directories);
     let files = made(meta.next_file) + made(meta.next_symlink);
-    directories + files.saturating_sub(meta.gone_files) / FILES
+    directories + files.saturating_sub(meta.gone_files) / FILES_PER_WEIGHT_UNIT
 }
 
 /// Returns the mean weight of all shards whose leader is known.
@@ -46,7 +46,7 @@ pub fn has_enough(weight: u64, mean: u64) -> bool {
 }
 
 fn most(mean: u64) -> u64 {
-    ROOM.max(mean.saturating_add(mean / 5))
+    WEIGHT_ALLOWANCE.max(mean.saturating_add(mean / 5))
 }
 
 /// The coordinator's view of the shards that can accept a directory.
@@ -86,7 +86,7 @@ impl Balance {
     /// must differ from call to call.
     pub fn choose(&self, parent: InodeId, placing: pb::Placing, turn: u64) -> Option<ShardId> {
         if parent == InodeId::ROOT || placing == pb::Placing::Spreads {
-            return self.in_turn(turn);
+            return self.round_robin(turn);
         }
         self.alive().next()?;
         let here = parent.shard();
@@ -101,7 +101,7 @@ impl Balance {
 
     /// Returns the next shard in round-robin order, or the shard halfway around the ring from it if that
     /// shard is lighter.
-    fn in_turn(&self, turn: u64) -> Option<ShardId> {
+    fn round_robin(&self, turn: u64) -> Option<ShardId> {
         let alive: Vec<(ShardId, u64)> = self.alive().collect();
         let at = |turn: u64| {
             let at = turn.checked_rem(alive.len() as u64)?;

@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn instants_and_dates_meet_again_after_corrections() {
+    fn instants_and_dates_converge_after_corrections() {
         let hours = |hours: u64| Time(hours * 3_600_000_000_000);
         let mut calendar = pb::Calendar::default();
         calendar.confirm(hours(50), hours(90));

@@ -29,7 +29,7 @@ const RESTART_MAX: Duration = Duration::from_secs(600);
 
 /// The host's clocks at one moment.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Reading {
+pub struct ClockReading {
     pub wall: Time,
     /// Monotonic time since an arbitrary origin. This clock cannot be set, and includes the time that the
     /// host sleeps.
@@ -40,7 +40,7 @@ pub struct Reading {
 /// [`GuardedClock::read`].
 #[derive(Debug, Clone, Default)]
 pub struct GuardedClock {
-    last: Reading,
+    last: ClockReading,
     date: Time,
     /// The wall clock has not been plausible since the store started, so the length of the downtime is not
     /// known yet.
@@ -68,7 +68,7 @@ fn nanos(time: Duration) -> u64 {
 impl GuardedClock {
     /// Starts the clock from the `note` saved by the previous run. A store without a note trusts its host's
     /// clock.
-    pub fn start(note: Option<pb::ClockNote>, now: Reading) -> GuardedClock {
+    pub fn start(note: Option<pb::ClockNote>, now: ClockReading) -> GuardedClock {
         let note = note.unwrap_or(pb::ClockNote { date: now.wall.0, ..Default::default() });
         let mut clock = GuardedClock {
             last: now,
@@ -84,7 +84,7 @@ impl GuardedClock {
     }
 
     /// Advances the clock to a later reading.
-    pub fn read(&mut self, now: Reading) -> &mut GuardedClock {
+    pub fn read(&mut self, now: ClockReading) -> &mut GuardedClock {
         self.advance(now, GAP_MAX)
     }
 
@@ -98,11 +98,11 @@ impl GuardedClock {
 
     /// Like [`GuardedClock::read`], for a reading that was taken after the kernel reported its clock as
     /// synchronized.
-    pub fn read_synchronized(&mut self, now: Reading) -> &mut GuardedClock {
+    pub fn read_synchronized(&mut self, now: ClockReading) -> &mut GuardedClock {
         self.advance(now, SYNCHRONIZED_GAP_MAX)
     }
 
-    fn advance(&mut self, now: Reading, gap_max: Duration) -> &mut GuardedClock {
+    fn advance(&mut self, now: ClockReading, gap_max: Duration) -> &mut GuardedClock {
         let elapsed = now.steady.saturating_sub(self.last.steady);
         self.last = now;
         // The kernel takes the length of a sleep from the hardware clock, which may be wrong, too.
@@ -202,12 +202,12 @@ impl GuardedClock {
         self.raise(Time(cluster.logged));
         let date = Time(cluster.date);
         let is_confirmed = are_near(self.last.wall, date);
-        if is_confirmed || self.has_leapt() {
+        if is_confirmed || self.has_jumped() {
             self.gap = self.gap.min(Duration::from_nanos(cluster.gap_ns));
         }
         if is_confirmed {
             self.set(self.last.wall);
-        } else if self.has_leapt() {
+        } else if self.has_jumped() {
             self.set(self.date.clamp(date, date.saturating_add(age)));
         }
     }
@@ -223,7 +223,7 @@ impl GuardedClock {
         if are_near(self.last.wall, date) {
             self.gap = Duration::ZERO;
             self.set(self.last.wall);
-        } else if self.has_leapt() {
+        } else if self.has_jumped() {
             self.set(date);
         }
     }
@@ -238,7 +238,7 @@ impl GuardedClock {
         }
     }
 
-    fn has_leapt(&self) -> bool {
+    fn has_jumped(&self) -> bool {
         self.date != self.last.wall
     }
 
@@ -257,8 +257,8 @@ mod tests {
         Time((1_800_000_000 + seconds) as u64 * 1_000_000_000)
     }
 
-    fn at(steady: u64, wall: i64) -> Reading {
-        Reading { wall: date(wall), steady: Duration::from_secs(steady) }
+    fn at(steady: u64, wall: i64) -> ClockReading {
+        ClockReading { wall: date(wall), steady: Duration::from_secs(steady) }
     }
 
     fn restarted(wall: i64) -> GuardedClock {
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leap_moves_no_instant_and_ends_with_its_correction() {
+    fn clock_jump_is_ignored_until_corrected() {
         for leap in [400 * DAY, DAY, 120, -120, -400 * DAY] {
             let mut clock = restarted(0);
             assert_eq!(clock.read(at(10, 10 + leap)).now(), date(10), "{leap}");
@@ -279,14 +279,14 @@ mod tests {
     }
 
     #[test]
-    fn a_sleep_is_no_leap() {
+    fn sleep_is_not_a_clock_jump() {
         let mut clock = restarted(0);
         let now = clock.read(at(7 * DAY as u64, 7 * DAY)).now();
         assert_eq!((now, clock.deadline_date(now)), (date(7 * DAY), None));
     }
 
     #[test]
-    fn a_weekend_ends_deadlines_once_the_clock_has_settled() {
+    fn downtime_expires_deadlines_only_after_clock_settles() {
         let mut clock = restarted(3 * DAY);
         let now = clock.now();
         assert_eq!((now, clock.deadline_date(now)), (date(3 * DAY), Some(date(0))));
@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_clock_at_a_start_is_followed_once_it_is_plausible() {
+    fn wrong_clock_at_startup_is_followed_once_plausible() {
         for wrong in [400 * DAY, -400 * DAY] {
             let mut clock = restarted(wrong);
             assert_eq!(clock.now(), date(0));
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_service_confirms_a_long_gap_at_a_start_but_no_leap() {
+    fn time_service_confirms_long_downtime_but_not_clock_jump() {
         let mut clock = restarted(30 * DAY);
         assert!(clock.awaits_time_service());
         assert_eq!(clock.now(), date(0));
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn a_store_takes_the_word_of_the_registry_unless_it_believes_its_host() {
+    fn store_follows_registry_unless_it_trusts_its_host_clock() {
         let follow = |mut clock: GuardedClock, registry: i64| {
             clock.now();
             clock.follow(&pb::ClusterClock { date: date(registry).0, ..Default::default() }, Duration::ZERO);
@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn a_confirmation_frees_instants_that_stand_still_and_ends_no_deadline() {
+    fn confirmation_resumes_stalled_instants_without_expiring_deadlines() {
         let mut clock = restarted(0);
         assert!(clock.observe(date(60)) && !clock.observe(date(61)));
         clock.raise(date(400 * DAY));

@@ -113,7 +113,7 @@ mod tests {
     type Blocks = MessageCodec<pb::WriteBlocksRequest, pb::WriteBlocksRequest>;
 
     #[test]
-    fn the_fields_of_a_received_message_share_its_buffer() {
+    fn decoded_fields_share_the_receive_buffer() {
         let certificate = Bytes::from_static(b"certificate");
         let data = Bytes::from(vec![7; 100]);
         let block = pb::WholeBlock { certificate, data, ..Default::default() };

@@ -13,7 +13,7 @@ pub const TRUST_CLOCK: &str = "eggsctl gc run --trust-clock";
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Doubt {
     /// The clocks of most hosts have jumped by the given number of seconds.
-    Leap(i64),
+    ClockJump(i64),
     /// The cluster's time is ahead of the clocks by the given number of seconds.
     Lead(u64),
     /// A backup place holds a backup with changes that the cluster lacks.
@@ -32,7 +32,7 @@ pub enum Doubt {
 
 /// Work that cannot be undone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Destruction {
+pub enum DestructiveWork {
     /// Collecting history and expired files.
     Collection,
     /// Deleting old backups.
@@ -43,24 +43,24 @@ pub enum Destruction {
     Export,
     Purge,
     /// Writing off a disk that is offline.
-    GivingUp,
+    WriteOff,
 }
 
 impl Doubt {
-    pub fn stops(self, work: Destruction) -> bool {
-        use Destruction::{Collection, GivingUp, Purge, Thinning};
+    pub fn stops(self, work: DestructiveWork) -> bool {
+        use DestructiveWork::{Collection, Purge, Thinning, WriteOff};
         match self {
             Doubt::NewerBackup(_) | Doubt::Restored(_) => true,
             // These doubts must not delay repair.
-            Doubt::Leap(_) | Doubt::Lead(_) | Doubt::Copy => work != GivingUp,
+            Doubt::ClockJump(_) | Doubt::Lead(_) | Doubt::Copy => work != WriteOff,
             // This doubt clears within one heartbeat, so it does not cause requests to be rejected.
-            Doubt::Unknown => !matches!(work, Purge | GivingUp),
+            Doubt::Unknown => !matches!(work, Purge | WriteOff),
             Doubt::Gap(_) | Doubt::Paused => matches!(work, Collection | Thinning),
         }
     }
 
     pub fn is_about_clocks(self) -> bool {
-        matches!(self, Doubt::Leap(_) | Doubt::Lead(_) | Doubt::Gap(_))
+        matches!(self, Doubt::ClockJump(_) | Doubt::Lead(_) | Doubt::Gap(_))
     }
 
     /// Returns the command that clears this doubt.
@@ -77,7 +77,7 @@ impl Doubt {
 impl fmt::Display for Doubt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
-            Doubt::Leap(seconds) => write!(f, "the clocks have jumped {}", leap_text(seconds)),
+            Doubt::ClockJump(seconds) => write!(f, "the clocks have jumped {}", clock_jump_text(seconds)),
             Doubt::Lead(seconds) => {
                 write!(f, "the cluster's time is {} ahead of the clocks, and stands still", period(seconds))
             }
@@ -96,7 +96,7 @@ impl fmt::Display for Doubt {
 }
 
 /// Formats a clock jump, for example `3 hours back`.
-pub fn leap_text(seconds: i64) -> String {
+pub fn clock_jump_text(seconds: i64) -> String {
     format!("{} {}", period(seconds.unsigned_abs()), if seconds < 0 { "back" } else { "ahead" })
 }
 
@@ -113,7 +113,7 @@ pub fn all(map: &pb::ClusterMapReply) -> Vec<Doubt> {
     let seen = map.doubts.unwrap_or_default();
     let backups = map.backup_settings.as_ref();
     let doubts = [
-        (seen.leap_seconds != 0).then_some(Doubt::Leap(seen.leap_seconds)),
+        (seen.leap_seconds != 0).then_some(Doubt::ClockJump(seen.leap_seconds)),
         (seen.lead_seconds != 0).then_some(Doubt::Lead(seen.lead_seconds)),
         backups.and_then(|backups| backups.newer).map(Doubt::NewerBackup),
         seen.is_copy.then_some(Doubt::Copy),
@@ -128,7 +128,7 @@ pub fn all(map: &pb::ClusterMapReply) -> Vec<Doubt> {
     doubts
 }
 
-impl Destruction {
+impl DestructiveWork {
     /// Returns the most serious doubt that stops this work.
     pub fn stopped_by(self, map: &pb::ClusterMapReply) -> Option<Doubt> {
         all(map).into_iter().find(|doubt| doubt.stops(self))

@@ -266,10 +266,11 @@ mod tests {
     use super::*;
 
     fn codes_are_distinct_and_read_back<E: ServiceError + PartialEq + std::fmt::Debug + 'static>(all: &[E]) {
-        let mut codes: Vec<u32> = all.iter().map(|error| error.code()).collect();
-        codes.dedup();
-        assert_eq!(codes.len(), all.len());
-        assert!(codes.is_sorted());
+        let mut error_codes_are_distinct_and_round_trip: Vec<u32> =
+            all.iter().map(|error| error.code()).collect();
+        error_codes_are_distinct_and_round_trip.dedup();
+        assert_eq!(error_codes_are_distinct_and_round_trip.len(), all.len());
+        assert!(error_codes_are_distinct_and_round_trip.is_sorted());
         for &error in all {
             assert_eq!(E::from_code(error.code()), Some(error));
         }
@@ -277,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cause_is_known_by_its_field_or_by_the_released_text() {
+    fn cause_is_recognised_by_field_or_by_released_text() {
         for (error, code, text, cause) in [
             (
                 pb::Error::unknown_operation(),
@@ -302,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn codes() {
+    fn error_codes_are_distinct_and_round_trip() {
         codes_are_distinct_and_read_back(ShardError::ALL);
         codes_are_distinct_and_read_back(CrossdirError::ALL);
         codes_are_distinct_and_read_back(RegistryError::ALL);

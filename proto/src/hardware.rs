@@ -13,8 +13,8 @@ mod target;
 
 use std::collections::BTreeMap;
 
-pub use self::fit::{Fitted, Request, Shortage};
-pub use self::lanes::{Dues, Storable};
+pub use self::fit::{FitRequest, Fitted, Shortage};
+pub use self::lanes::{RequiredPlacements, Storable};
 use crate::limits::{CLASS_CLOUD, CLASS_FLASH, CLASS_HDD, DISK_RESERVE_SHARE};
 use crate::{flags, pb};
 
@@ -48,23 +48,23 @@ impl pb::BlockServiceInfo {
 
 /// The disks among which a span is placed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Pool {
+pub enum DiskPool {
     Class(u32),
     /// Flash and hard disks together.
     Mixed,
 }
 
-impl Pool {
+impl DiskPool {
     /// Returns the pool of all disks that a span may use.
-    pub fn of(fit: pb::Fit, storage_class: u32) -> Pool {
-        let may_mix = fit == pb::Fit::AnyClass && Pool::Mixed.has(storage_class);
-        if may_mix { Pool::Mixed } else { Pool::Class(storage_class) }
+    pub fn of(fit: pb::Fit, storage_class: u32) -> DiskPool {
+        let may_mix = fit == pb::Fit::AnyClass && DiskPool::Mixed.has(storage_class);
+        if may_mix { DiskPool::Mixed } else { DiskPool::Class(storage_class) }
     }
 
     pub fn has(self, storage_class: u32) -> bool {
         match self {
-            Pool::Class(class) => class == storage_class,
-            Pool::Mixed => [FLASH, HDD].contains(&storage_class),
+            DiskPool::Class(class) => class == storage_class,
+            DiskPool::Mixed => [FLASH, HDD].contains(&storage_class),
         }
     }
 }
@@ -73,7 +73,7 @@ impl Pool {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Hardware {
     /// The disks, sorted by failure domain and drive.
-    disks: Vec<Disk>,
+    disks: Vec<DiskModel>,
     losses: Option<u32>,
     targets: Vec<pb::PoolTarget>,
     /// Whether large spans are spread over both flash and hard disks, because much capacity would otherwise
@@ -82,7 +82,7 @@ pub struct Hardware {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Disk {
+struct DiskModel {
     id: u64,
     storage_class: u32,
     domain: usize,
@@ -96,7 +96,7 @@ struct Disk {
     available_bytes: u64,
 }
 
-impl Disk {
+impl DiskModel {
     fn has_reserve(&self) -> bool {
         self.available_bytes > self.capacity_bytes / DISK_RESERVE_SHARE
     }
@@ -104,12 +104,12 @@ impl Disk {
 
 /// The failures that a fitted span survives.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Protection {
+pub struct FaultTolerance {
     pub parity: u32,
     pub survives_domain: bool,
 }
 
-impl Protection {
+impl FaultTolerance {
     /// Returns the maximum number of the span's blocks that one failure domain may hold.
     pub fn per_domain(self) -> usize {
         if self.survives_domain { self.parity as usize } else { usize::MAX }
@@ -117,7 +117,7 @@ impl Protection {
 
     /// Returns whether this level survives fewer drive losses than `other`, or does not survive the loss of a
     /// failure domain although `other` does.
-    pub fn is_weaker_than(self, other: Protection) -> bool {
+    pub fn is_weaker_than(self, other: FaultTolerance) -> bool {
         self.parity < other.parity || other.survives_domain && !self.survives_domain
     }
 
@@ -142,7 +142,7 @@ impl Hardware {
         let mut disks = staying
             .map(|info| {
                 let next = domains.len();
-                Disk {
+                DiskModel {
                     id: info.id,
                     storage_class: info.storage_class,
                     domain: *domains.entry(&info.failure_domain).or_insert(next),
@@ -170,63 +170,68 @@ impl Hardware {
 
     /// Returns the pool for files without a `block` policy. Other storage classes are used only if there are
     /// neither flash nor hard disks.
-    pub fn default_pool(&self) -> Pool {
+    pub fn default_pool(&self) -> DiskPool {
         let classes = self.disks.iter().map(|disk| disk.storage_class);
         let lowest = classes.filter(|&class| class != u32::from(CLASS_CLOUD)).min();
-        Pool::of(pb::Fit::AnyClass, lowest.unwrap_or(FLASH))
+        DiskPool::of(pb::Fit::AnyClass, lowest.unwrap_or(FLASH))
     }
 
     /// Counts the drives in the pool, including offline drives.
-    pub fn drives(&self, pool: Pool) -> u32 {
+    pub fn drives(&self, pool: DiskPool) -> u32 {
         self.places(pool, usize::MAX, &|_| true) as u32
     }
 
     /// Counts the drives that accept blocks, including full ones.
-    pub fn drives_alive(&self, pool: Pool) -> u32 {
+    pub fn drives_alive(&self, pool: DiskPool) -> u32 {
         self.places(pool, usize::MAX, &|disk| disk.is_alive) as u32
     }
 
     /// Returns the losses that fitted spans should survive. Offline and written-off drives count as working.
-    pub fn goal(&self, pool: Pool) -> Protection {
+    pub fn goal(&self, pool: DiskPool) -> FaultTolerance {
         self.protection_on(pool, 0, &|_| true)
     }
 
     /// Returns the protection that a new span gets now. Drives count whether or not they have free space
     /// (SH-32).
-    pub fn protection(&self, pool: Pool, parity_min: u32) -> Protection {
+    pub fn protection(&self, pool: DiskPool, parity_min: u32) -> FaultTolerance {
         self.protection_on(pool, parity_min, &|disk| disk.is_alive)
     }
 
     /// Returns whether too few drives are alive to provide the `wanted` protection. Parity also covers a
     /// failure domain that has only one drive.
-    pub fn falls_short_of(&self, pool: Pool, wanted: Protection) -> bool {
+    pub fn falls_short_of(&self, pool: DiskPool, wanted: FaultTolerance) -> bool {
         let now = self.protection(pool, 0);
         let has_shared_domain =
             self.places(pool, 1, &|disk| disk.is_alive) < self.drives_alive(pool) as usize;
-        Protection { survives_domain: now.survives_domain || !has_shared_domain, ..now }
+        FaultTolerance { survives_domain: now.survives_domain || !has_shared_domain, ..now }
             .is_weaker_than(wanted)
     }
 
-    fn protection_on(&self, pool: Pool, parity_min: u32, counts: &dyn Fn(&Disk) -> bool) -> Protection {
+    fn protection_on(
+        &self,
+        pool: DiskPool,
+        parity_min: u32,
+        counts: &dyn Fn(&DiskModel) -> bool,
+    ) -> FaultTolerance {
         let possible = self.places(pool, usize::MAX, counts).saturating_sub(1) as u32;
         let parity = self.wanted_losses(pool).min(possible).max(parity_min);
         let has_domains = self.places(pool, 1, counts) >= DOMAINS_MIN && !self.target(pool).ignores_domains;
-        Protection { parity, survives_domain: parity > 0 && has_domains }
+        FaultTolerance { parity, survives_domain: parity > 0 && has_domains }
     }
 
     /// Returns how many blocks of a span can be placed, with one block on each drive that has a disk accepted
     /// by `counts`, and at most `per_domain` blocks in a failure domain.
-    fn places(&self, pool: Pool, per_domain: usize, counts: &dyn Fn(&Disk) -> bool) -> usize {
+    fn places(&self, pool: DiskPool, per_domain: usize, counts: &dyn Fn(&DiskModel) -> bool) -> usize {
         let is_usable =
-            |drive: &&[Disk]| drive.iter().any(|disk| pool.has(disk.storage_class) && counts(disk));
+            |drive: &&[DiskModel]| drive.iter().any(|disk| pool.has(disk.storage_class) && counts(disk));
         self.domains().map(|domain| drives(domain).filter(is_usable).take(per_domain).count()).sum()
     }
 
-    fn domains(&self) -> impl Iterator<Item = &[Disk]> {
+    fn domains(&self) -> impl Iterator<Item = &[DiskModel]> {
         self.disks.chunk_by(|a, b| a.domain == b.domain)
     }
 }
 
-fn drives(domain: &[Disk]) -> impl Iterator<Item = &[Disk]> {
+fn drives(domain: &[DiskModel]) -> impl Iterator<Item = &[DiskModel]> {
     domain.chunk_by(|a, b| a.drive == b.drive)
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use crate::acl::{self, Creation, Parent};
+use crate::acl::{self, Creation, ParentAttributes};
 use crate::{InodeType, Time};
 
 /// The extended attribute with the ETag, checksums and headers of an object.
@@ -142,7 +142,7 @@ impl Permissions {
     /// Those of a new name in this directory.
     #[must_use]
     pub fn of_new(&self, uid: u32, new: Creation) -> Permissions {
-        let parent = Parent { mode: self.mode, gid: self.gid, xattrs: &self.xattrs };
+        let parent = ParentAttributes { mode: self.mode, gid: self.gid, xattrs: &self.xattrs };
         let acl::Permissions { mode, gid, xattrs } = acl::of_new(parent, new);
         Permissions { mode, uid, gid, xattrs }
     }

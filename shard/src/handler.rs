@@ -350,7 +350,7 @@ impl Handler {
             && list.horizon.is_none()
             && self.checker()?.is_some()
         {
-            list.horizon = Some(backups::horizon_without_promises(self.shell.consensus.now()));
+            list.horizon = Some(backups::unconditional_horizon(self.shell.consensus.now()));
         }
         Ok(op)
     }

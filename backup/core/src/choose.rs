@@ -13,7 +13,7 @@ use eggs_proto::{BlockServiceId, backups, flags, pb};
 const PURGE_COUNTS_FOR: Duration = Duration::from_secs(600);
 /// Time after a purge during which the cluster's last backup is kept, so that the stores can try to free
 /// enough space by themselves.
-const LAST_STAYS_FOR: Duration = Duration::from_secs(60);
+const LAST_BACKUP_GRACE: Duration = Duration::from_secs(60);
 /// Minimum size of a backup that is deleted to free space. Deleting a smaller backup would free too little.
 const WORTH_BYTES_MIN: u64 = 4 << 20;
 
@@ -59,7 +59,7 @@ pub fn abandoned(map: &pb::ClusterMapReply, chosen: &BTreeSet<BlockServiceId>) -
 /// needs free space in order to shrink, so these backups must be deleted and started from scratch. The
 /// cluster's last backup is deleted only if deleting the others has not helped. That is acceptable because it
 /// would be lost together with that device anyway.
-pub fn in_the_way(map: &pb::ClusterMapReply, since_purge: Duration) -> Vec<BlockServiceId> {
+pub fn blocking_purge(map: &pb::ClusterMapReply, since_purge: Duration) -> Vec<BlockServiceId> {
     let full = map.stores.iter().filter(|store| store.alive && store.full && store.device != 0);
     let full = full.map(|store| store.device).collect::<BTreeSet<_>>();
     let with_backups =
@@ -71,7 +71,8 @@ pub fn in_the_way(map: &pb::ClusterMapReply, since_purge: Duration) -> Vec<Block
         Some(place.cut).filter(|&cut| cut != 0)
     };
     beside.sort_by_key(|disk| (cut(disk), disk.backup_bytes));
-    if elsewhere.iter().all(|disk| cut(disk).is_none()) && (beside.len() > 1 || since_purge < LAST_STAYS_FOR)
+    if elsewhere.iter().all(|disk| cut(disk).is_none())
+        && (beside.len() > 1 || since_purge < LAST_BACKUP_GRACE)
     {
         beside.pop();
     }
@@ -104,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn backups_make_room_on_a_full_device_after_a_purge_and_the_last_one_waits() {
+    fn purge_on_full_device_deletes_backups_but_delays_the_last_one() {
         let going = |devices: &[u64], seconds| {
             let disk = |(id, &device)| pb::BlockServiceInfo {
                 id,
@@ -121,7 +122,7 @@ mod tests {
                 block_services: (1..).zip(devices).map(disk).collect(),
                 ..Default::default()
             };
-            in_the_way(&map, Duration::from_secs(seconds)).iter().map(|id| id.0).collect::<Vec<_>>()
+            blocking_purge(&map, Duration::from_secs(seconds)).iter().map(|id| id.0).collect::<Vec<_>>()
         };
         assert_eq!(going(&[7, 7, 7], 100), [1, 2]);
         assert_eq!(going(&[7, 8, 8], 5), [1]);
@@ -131,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn places_share_as_little_as_possible() {
+    fn chosen_disks_avoid_shared_devices_and_failure_domains() {
         let chosen = |disks_of: &[(&str, u64)]| disks(&map(disks_of), &ids(&[1, 2]), &ids(&[]));
         assert_eq!(chosen(&[("a", 1), ("a", 2), ("b", 3), ("b", 4), ("c", 5)]), ids(&[1, 3, 5]));
         assert_eq!(chosen(&[("a", 1), ("b", 1), ("c", 2), ("d", 2), ("e", 3)]), ids(&[1, 3, 5]));
@@ -141,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn a_place_stays_until_it_fails_or_goes_away() {
+    fn chosen_disk_is_kept_until_it_fails_or_goes_offline() {
         let mut map = map(&[("a", 1), ("b", 2), ("c", 3), ("d", 4), ("e", 5)]);
         let current = ids(&[3, 4, 5]);
         assert_eq!(disks(&map, &current, &ids(&[])), current);

@@ -34,7 +34,7 @@ impl BackupError {
     }
 
     /// Converts the error from a request for the file `name` into a backup error.
-    pub(crate) fn of_file(name: &str, error: PlaceError) -> BackupError {
+    pub(crate) fn from_place_error(name: &str, error: PlaceError) -> BackupError {
         match error {
             PlaceError::Missing => BackupError::Damaged(format!("{name} is missing")),
             PlaceError::Corrupt => BackupError::Damaged(format!("{name} has a wrong checksum")),

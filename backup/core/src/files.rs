@@ -26,17 +26,17 @@ const HEADER_BYTES: usize = MAGIC.len() + 4;
 
 /// The parsed name of a backup file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Name {
+pub enum BackupFileName {
     Manifest(u64),
     Part { number: u64, id: u64, index: u32 },
 }
 
-impl Name {
+impl BackupFileName {
     /// Parses a file name. Returns `None` if `text` is not the name of a backup file.
-    pub fn parse(text: &str) -> Option<Name> {
+    pub fn parse(text: &str) -> Option<BackupFileName> {
         let name = match text.split('-').collect::<Vec<_>>()[..] {
-            ["manifest", number] => Name::Manifest(number.parse().ok()?),
-            ["run", number, id, index] => Name::Part {
+            ["manifest", number] => BackupFileName::Manifest(number.parse().ok()?),
+            ["run", number, id, index] => BackupFileName::Part {
                 number: number.parse().ok()?,
                 id: u64::from_str_radix(id, 16).ok()?,
                 index: index.parse().ok()?,
@@ -49,25 +49,25 @@ impl Name {
     /// Returns the number of the manifest for which the file was written.
     pub fn number(self) -> u64 {
         match self {
-            Name::Manifest(number) | Name::Part { number, .. } => number,
+            BackupFileName::Manifest(number) | BackupFileName::Part { number, .. } => number,
         }
     }
 
-    pub fn of_part(run: &pb::BackupRun, index: u32) -> Name {
-        Name::Part { number: run.number, id: run.id, index }
+    pub fn of_part(run: &pb::BackupRun, index: u32) -> BackupFileName {
+        BackupFileName::Part { number: run.number, id: run.id, index }
     }
 
     /// Returns the names of a run's files, in order.
-    pub fn of_run(run: &pb::BackupRun) -> impl Iterator<Item = Name> + '_ {
-        (0..run.files).map(move |index| Name::of_part(run, index))
+    pub fn of_run(run: &pb::BackupRun) -> impl Iterator<Item = BackupFileName> + '_ {
+        (0..run.files).map(move |index| BackupFileName::of_part(run, index))
     }
 }
 
-impl fmt::Display for Name {
+impl fmt::Display for BackupFileName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Name::Manifest(number) => write!(f, "manifest-{number:012}"),
-            Name::Part { number, id, index } => write!(f, "run-{number:012}-{id:016x}-{index:06}"),
+            BackupFileName::Manifest(number) => write!(f, "manifest-{number:012}"),
+            BackupFileName::Part { number, id, index } => write!(f, "run-{number:012}-{id:016x}-{index:06}"),
         }
     }
 }
@@ -83,7 +83,7 @@ pub fn bytes(manifest: &pb::BackupManifest) -> u64 {
     runs(manifest).fold(0, |sum, run| sum.saturating_add(run.bytes))
 }
 
-pub(crate) fn seal(name: Name, body: &[u8]) -> Bytes {
+pub(crate) fn seal(name: BackupFileName, body: &[u8]) -> Bytes {
     let mut bytes = Vec::with_capacity(HEADER_BYTES + body.len() + blake3::OUT_LEN);
     bytes.extend_from_slice(MAGIC);
     bytes.extend_from_slice(&FORMAT.to_le_bytes());
@@ -94,7 +94,7 @@ pub(crate) fn seal(name: Name, body: &[u8]) -> Bytes {
 }
 
 /// Verifies a file's checksum and header, and returns its body.
-pub(crate) fn open(name: Name, bytes: &Bytes) -> Result<Bytes, BackupError> {
+pub(crate) fn open(name: BackupFileName, bytes: &Bytes) -> Result<Bytes, BackupError> {
     let damaged = |what: &str| BackupError::Damaged(format!("{name} {what}"));
     let (sealed, stored) = bytes.split_last_chunk().ok_or_else(|| damaged("is too short"))?;
     if hash(name, sealed) != blake3::Hash::from_bytes(*stored) {
@@ -108,7 +108,7 @@ pub(crate) fn open(name: Name, bytes: &Bytes) -> Result<Bytes, BackupError> {
     }
 }
 
-fn hash(name: Name, bytes: &[u8]) -> blake3::Hash {
+fn hash(name: BackupFileName, bytes: &[u8]) -> blake3::Hash {
     let mut hasher = blake3::Hasher::new();
     hasher.update(name.to_string().as_bytes());
     hasher.update(&[0]);
@@ -120,20 +120,21 @@ fn hash(name: Name, bytes: &[u8]) -> blake3::Hash {
 mod tests {
     use super::*;
 
-    const PART: Name = Name::Part { number: 7, id: 0xabc, index: 2 };
+    const PART: BackupFileName = BackupFileName::Part { number: 7, id: 0xabc, index: 2 };
 
     #[test]
-    fn a_name_has_one_spelling() {
-        for (name, text) in
-            [(Name::Manifest(7), "manifest-000000000007"), (PART, "run-000000000007-0000000000000abc-000002")]
-        {
+    fn only_canonical_file_names_are_parsed() {
+        for (name, text) in [
+            (BackupFileName::Manifest(7), "manifest-000000000007"),
+            (PART, "run-000000000007-0000000000000abc-000002"),
+        ] {
             assert_eq!(name.to_string(), text);
-            assert_eq!(Name::parse(text), Some(name));
+            assert_eq!(BackupFileName::parse(text), Some(name));
         }
         for text in
             ["", "manifest-7", "manifest-+00000000007", "../identity", "run-1-2", "manifest-000000000007.new"]
         {
-            assert_eq!(Name::parse(text), None, "{text}");
+            assert_eq!(BackupFileName::parse(text), None, "{text}");
         }
     }
 
@@ -147,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_every_cut_and_another_name_are_damage() {
+    fn bit_flips_truncation_and_renaming_are_detected_as_damage() {
         let file = seal(PART, b"body");
         let is_damaged =
             |name, bytes: Vec<u8>| matches!(open(name, &bytes.into()), Err(BackupError::Damaged(_)));
@@ -157,11 +158,11 @@ mod tests {
             assert!(is_damaged(PART, bytes), "bit {bit}");
         }
         assert!((0..file.len()).all(|length| is_damaged(PART, file[..length].to_vec())));
-        assert!(is_damaged(Name::Manifest(7), file.to_vec()));
+        assert!(is_damaged(BackupFileName::Manifest(7), file.to_vec()));
     }
 
     #[test]
-    fn a_newer_format_is_told_from_damage() {
+    fn newer_format_is_distinguished_from_damage() {
         let mut bytes = b"EGGSBKUP\x02\0\0\0".to_vec();
         let hash = hash(PART, &bytes);
         bytes.extend_from_slice(hash.as_bytes());

@@ -10,13 +10,13 @@
 
 use std::collections::BTreeMap;
 
-use eggs_proto::backups::horizon_without_promises;
+use eggs_proto::backups::unconditional_horizon;
 use eggs_proto::{GroupId, ShardId, Time, pb};
 
 /// Describes which garbage must be kept for the backups in one place. The default value represents a place
 /// without a cut, whose first backup may reference any block.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Promise {
+pub struct BackupPromise {
     /// For each group, the instant up to which the promised cuts contain every entry that the group will ever
     /// have.
     complete: BTreeMap<GroupId, Time>,
@@ -24,11 +24,11 @@ pub struct Promise {
     pub is_failing: bool,
 }
 
-impl Promise {
-    pub fn of(manifest: &pb::BackupManifest) -> Promise {
+impl BackupPromise {
+    pub fn of(manifest: &pb::BackupManifest) -> BackupPromise {
         let complete =
             |group: &pb::BackupGroup| (GroupId(group.group as u16), Time(group.clock.min(manifest.cut)));
-        Promise { complete: manifest.groups.iter().map(complete).collect(), is_failing: false }
+        BackupPromise { complete: manifest.groups.iter().map(complete).collect(), is_failing: false }
     }
 
     fn of_group(&self, group: GroupId) -> Time {
@@ -38,18 +38,18 @@ impl Promise {
 
 /// The requirements of all places (backup disks and the bucket) for keeping garbage.
 #[derive(Debug, Clone, Default)]
-pub struct Promises {
-    pub disks: Vec<Promise>,
-    pub bucket: Option<Promise>,
+pub struct BackupPromises {
+    pub disks: Vec<BackupPromise>,
+    pub bucket: Option<BackupPromise>,
     /// Whether the disks are too full for writers to find free space.
     pub are_disks_full: bool,
 }
 
-impl Promises {
+impl BackupPromises {
     /// Returns the horizon up to which `shard` may list garbage for erasure. `now` must be the time at which
     /// the promises were collected, because any round that starts after that has a later cut.
     pub fn horizon(&self, shard: GroupId, now: Time) -> pb::GarbageHorizon {
-        self.with_buckets(shard, self.of_disks(shard, now).max(waited(now)))
+        self.with_buckets(shard, self.of_disks(shard, now).max(wait_limit(now)))
     }
 
     /// Adds the horizons of all shards to `report`. The published horizons omit the limit on how long garbage
@@ -86,12 +86,12 @@ pub fn published(report: Option<&pb::BackupReport>, shard: GroupId, now: Time) -
     let of_shard = |horizons: &[u64]| horizons.get(usize::from(shard.0)).copied().unwrap_or(0);
     let disks = report.map_or(0, |report| of_shard(&report.disk_horizons));
     let buckets = report.map_or(0, |report| of_shard(&report.bucket_horizons));
-    pb::GarbageHorizon { disks: disks.max(waited(now).0), buckets }
+    pb::GarbageHorizon { disks: disks.max(wait_limit(now).0), buckets }
 }
 
 /// Returns the instant before which garbage on disks may be erased regardless of backups.
-fn waited(now: Time) -> Time {
-    Time(horizon_without_promises(now).disks)
+fn wait_limit(now: Time) -> Time {
+    Time(unconditional_horizon(now).disks)
 }
 
 #[cfg(test)]
@@ -102,13 +102,13 @@ mod tests {
 
     const SHARD: GroupId = GroupId(3);
 
-    fn promise(cut: u64, clock: u64) -> Promise {
+    fn promise(cut: u64, clock: u64) -> BackupPromise {
         let groups = vec![pb::BackupGroup { group: SHARD.0.into(), clock, ..Default::default() }];
-        Promise::of(&pb::BackupManifest { cut, groups, ..Default::default() })
+        BackupPromise::of(&pb::BackupManifest { cut, groups, ..Default::default() })
     }
 
-    fn failing(promise: Promise) -> Promise {
-        Promise { is_failing: true, ..promise }
+    fn failing(promise: BackupPromise) -> BackupPromise {
+        BackupPromise { is_failing: true, ..promise }
     }
 
     #[test]
@@ -117,7 +117,7 @@ mod tests {
             ("the cut", vec![promise(50, 60)], false, 50),
             ("the last entry", vec![promise(50, 40)], false, 40),
             ("the oldest", vec![promise(50, 60), promise(30, 60)], false, 30),
-            ("a new place", vec![promise(50, 60), Promise::default()], false, 0),
+            ("a new place", vec![promise(50, 60), BackupPromise::default()], false, 0),
             ("one fails", vec![promise(50, 60), failing(promise(30, 60))], false, 50),
             ("all fail", vec![failing(promise(50, 60)), failing(promise(30, 60))], false, 30),
             ("all fail on full disks", vec![failing(promise(50, 60))], true, 100),
@@ -125,16 +125,16 @@ mod tests {
             ("no place", vec![], false, 0),
         ];
         for (case, disks, are_disks_full, expected) in cases {
-            let horizon = Promises { disks, bucket: None, are_disks_full }.horizon(SHARD, Time(100));
+            let horizon = BackupPromises { disks, bucket: None, are_disks_full }.horizon(SHARD, Time(100));
             assert_eq!((horizon.disks, horizon.buckets), (expected, expected), "{case}");
         }
     }
 
     /// Checks BK-2 while the cuts advance and a bucket becomes a place.
     #[test]
-    fn a_report_of_any_age_lets_no_more_go_than_the_present_promises() {
+    fn stale_report_never_releases_more_garbage_than_current_promises() {
         let promises =
-            |cut, bucket| Promises { disks: vec![promise(cut, cut)], bucket, are_disks_full: false };
+            |cut, bucket| BackupPromises { disks: vec![promise(cut, cut)], bucket, are_disks_full: false };
         let history = [promises(30, None), promises(50, None), promises(70, Some(promise(60, 60)))];
         let mut reports = vec![None, Some(pb::BackupReport::default())];
         for present in history {
@@ -154,15 +154,18 @@ mod tests {
     }
 
     #[test]
-    fn without_a_report_only_disks_stop_waiting() {
+    fn only_disk_horizon_advances_without_a_report() {
         let horizon = published(None, SHARD, Time(900).saturating_add(OVERDUE_AFTER));
         assert_eq!((horizon.disks, horizon.buckets), (900, 0));
     }
 
     #[test]
     fn only_garbage_in_buckets_waits_for_more_than_an_hour() {
-        let promises =
-            Promises { disks: vec![promise(50, 60)], bucket: Some(promise(20, 60)), are_disks_full: false };
+        let promises = BackupPromises {
+            disks: vec![promise(50, 60)],
+            bucket: Some(promise(20, 60)),
+            are_disks_full: false,
+        };
         let horizon = promises.horizon(SHARD, Time(900).saturating_add(OVERDUE_AFTER));
         assert_eq!((horizon.disks, horizon.buckets), (900, 20));
     }

@@ -9,7 +9,7 @@ const HOUR: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Keep {
+pub enum CutRetention {
     /// Keeps the newest cut. The previous cut is kept for a day in case a file of the newest is damaged, but
     /// its blocks may be erased.
     Newest,
@@ -19,24 +19,24 @@ pub enum Keep {
     For(Duration),
 }
 
-impl Keep {
+impl CutRetention {
     /// Returns the numbers of the manifests to keep. `cuts` holds the number and cut of each manifest, oldest
     /// first.
-    pub fn staying(self, cuts: &[(u64, Time)], now: Time) -> BTreeSet<u64> {
-        let mut staying = BTreeSet::from_iter(cuts.last().map(|&(number, _)| number));
+    pub fn retained(self, cuts: &[(u64, Time)], now: Time) -> BTreeSet<u64> {
+        let mut retained = BTreeSet::from_iter(cuts.last().map(|&(number, _)| number));
         let pairs = cuts.iter().zip(cuts.iter().skip(1));
         for (place, (&(number, cut), &(_, next))) in pairs.rev().enumerate() {
             let is_second = place == 0;
             if !cut.is_unset() && self.keeps(cut, next, is_second, now) {
-                staying.insert(number);
+                retained.insert(number);
             }
         }
-        staying
+        retained
     }
 
     fn keeps(self, cut: Time, next: Time, is_second: bool, now: Time) -> bool {
         let age = now.since(next);
-        let Keep::For(time) = self else { return is_second && age < DAY };
+        let CutRetention::For(time) = self else { return is_second && age < DAY };
         let period = if age < DAY { HOUR } else { DAY }.as_nanos();
         let is_last_of_period = u128::from(cut.0) / period != u128::from(next.0) / period;
         age < time && (is_second || is_last_of_period)
@@ -53,11 +53,11 @@ mod tests {
 
     /// Makes a cut at each of `minutes`, and applies the retention policy after each cut and at `end`.
     /// Returns the minutes of the remaining cuts.
-    fn left(keep: Keep, minutes: impl IntoIterator<Item = u64>, end: u64) -> Vec<u64> {
+    fn left(keep: CutRetention, minutes: impl IntoIterator<Item = u64>, end: u64) -> Vec<u64> {
         let mut cuts: Vec<(u64, Time)> = Vec::new();
         let tidy = |cuts: &mut Vec<(u64, Time)>, now| {
-            let staying = keep.staying(cuts, at(now));
-            cuts.retain(|(number, _)| staying.contains(number));
+            let retained = keep.retained(cuts, at(now));
+            cuts.retain(|(number, _)| retained.contains(number));
         };
         for minute in minutes {
             cuts.push((minute, at(minute)));
@@ -69,14 +69,14 @@ mod tests {
 
     #[test]
     fn a_disk_keeps_two_cuts() {
-        assert_eq!(left(Keep::Newest, 1..100, 200), [98, 99]);
-        assert_eq!(left(Keep::Newest, 1..100, 100_000), [99], "the older one goes after a day");
+        assert_eq!(left(CutRetention::Newest, 1..100, 200), [98, 99]);
+        assert_eq!(left(CutRetention::Newest, 1..100, 100_000), [99], "the older one goes after a day");
     }
 
     #[test]
-    fn a_bucket_keeps_hours_for_a_day_and_then_days() {
+    fn bucket_keeps_hourly_cuts_for_a_day_and_then_daily_cuts() {
         let end = 30 * 24 * 60;
-        let left = left(Keep::For(7 * DAY), (0..=end).step_by(10), end);
+        let left = left(CutRetention::For(7 * DAY), (0..=end).step_by(10), end);
         assert!((30..=34).contains(&left.len()), "{left:?}");
         assert!(left[0] <= end - 7 * 24 * 60, "{left:?}");
         for pair in left.windows(2) {
@@ -86,10 +86,10 @@ mod tests {
     }
 
     #[test]
-    fn the_cut_before_a_long_rest_stays_for_the_whole_time() {
+    fn cut_before_long_idle_period_is_kept_for_the_full_retention() {
         let day = 24 * 60;
         let minutes = [5, 20 * day, 20 * day + 10, 20 * day + 20];
-        assert_eq!(left(Keep::For(7 * DAY), minutes, 26 * day)[0], 5);
-        assert_eq!(left(Keep::For(7 * DAY), minutes, 28 * day), [20 * day + 20]);
+        assert_eq!(left(CutRetention::For(7 * DAY), minutes, 26 * day)[0], 5);
+        assert_eq!(left(CutRetention::For(7 * DAY), minutes, 28 * day), [20 * day + 20]);
     }
 }

@@ -45,7 +45,7 @@ mod source;
 pub mod writer;
 
 pub use error::BackupError;
-pub use keep::Keep;
-pub use place::{Listing, Place, PlaceError};
-pub use source::Source;
-pub use writer::Writer;
+pub use keep::CutRetention;
+pub use place::{BackupStorage, PlaceError, PlaceListing};
+pub use source::BackupSource;
+pub use writer::BackupWriter;

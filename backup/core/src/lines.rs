@@ -4,20 +4,20 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use eggs_proto::doubt::Destruction;
+use eggs_proto::doubt::DestructiveWork;
 use eggs_proto::limits::LEVEL_DRIVES;
 use eggs_proto::tiers::REIGNS_MAX;
 use eggs_proto::{BlockServiceId, ClusterId, GroupId, Time, backups, pb};
 
 use crate::error::BackupError;
-use crate::source::Source;
+use crate::source::BackupSource;
 
 /// Maximum time between the cuts that different places make in the same round.
 const ROUND_MAX: Duration = Duration::from_secs(2);
 
 /// The registry's record of backups that contain changes which the cluster lacks.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Review {
+pub struct BackupReview {
     /// The registry knows about diverged backups up to this cut. A place with a later diverged backup is left
     /// untouched.
     pub known_until: Time,
@@ -26,15 +26,15 @@ pub struct Review {
     pub kept_until: Option<Time>,
 }
 
-impl Review {
-    pub fn of(map: &pb::ClusterMapReply) -> Review {
+impl BackupReview {
+    pub fn of(map: &pb::ClusterMapReply) -> BackupReview {
         let known = map.backup_settings.as_ref().map_or(Time::ZERO, pb::BackupSettings::known_until);
         // If the registry cannot record a diverged backup yet, treat every backup as known. Otherwise all
         // backups would stop until the upgrade is finished.
         let can_note = map.level >= LEVEL_DRIVES || backups::awaits_review(map);
-        Review {
+        BackupReview {
             known_until: if can_note { known } else { Time::MAX },
-            kept_until: Destruction::Thinning.waits(map).then_some(known),
+            kept_until: DestructiveWork::Thinning.waits(map).then_some(known),
         }
     }
 
@@ -64,13 +64,13 @@ fn is_from_round_until(manifest: &pb::BackupManifest, cut: Time) -> bool {
 /// Returns [`BackupError::Ahead`] if the histories have diverged and the registry does not know that yet.
 /// Returns another error if the cluster does not respond.
 pub async fn is_continued(
-    source: &impl Source,
+    source: &impl BackupSource,
     cluster: ClusterId,
     place: BlockServiceId,
     newest: &pb::BackupManifest,
 ) -> Result<bool, BackupError> {
     let is_continued = newest.cluster_id[..] == cluster.0[..]
-        && knows_reign_of(source, newest).await?
+        && knows_leader_epoch_of(source, newest).await?
         && has_entries_of(source, place, newest).await?;
     if is_continued || source.review().knows(newest) {
         Ok(is_continued)
@@ -81,7 +81,10 @@ pub async fn is_continued(
 
 /// Returns whether the registry's history is consistent with the leader epoch recorded in `manifest`. This
 /// detects a cluster that was started from an older image even if its logs have since grown past the backup.
-async fn knows_reign_of(source: &impl Source, manifest: &pb::BackupManifest) -> Result<bool, BackupError> {
+async fn knows_leader_epoch_of(
+    source: &impl BackupSource,
+    manifest: &pb::BackupManifest,
+) -> Result<bool, BackupError> {
     let op = pb::ReadRegistry { known_digest: manifest.registry_digest.clone(), ..Default::default() };
     let reigns = source.read_registry(op).await.map_err(BackupError::Source)?.reigns;
     let is_forgotten = reigns.len() >= REIGNS_MAX && reigns.iter().all(|&reign| manifest.reign < reign);
@@ -91,7 +94,7 @@ async fn knows_reign_of(source: &impl Source, manifest: &pb::BackupManifest) -> 
 /// Returns whether the cluster has the backup's entries, by asking each group's leader for the last entry
 /// that the backup has of that group.
 async fn has_entries_of(
-    source: &impl Source,
+    source: &impl BackupSource,
     place: BlockServiceId,
     manifest: &pb::BackupManifest,
 ) -> Result<bool, BackupError> {
@@ -137,11 +140,11 @@ pub(crate) fn has_diverged(stored: &pb::BackupGroup, part: &pb::LogPart) -> bool
 /// Returns whether restoring `best` would lose changes in `other` that no admin has discarded.
 pub fn competes(best: &pb::BackupManifest, other: &pb::BackupManifest) -> bool {
     if other.cluster_id == best.cluster_id {
-        let is_rival = other.rival_cut < best.rival_cut
+        let is_diverged = other.rival_cut < best.rival_cut
             && other.cut > best.superseded_until
             && other.cut <= best.rival_cut;
-        let has_rival = other.rival_cut > best.rival_cut.max(best.superseded_until);
-        return is_rival || has_rival;
+        let has_diverged_line = other.rival_cut > best.rival_cut.max(best.superseded_until);
+        return is_diverged || has_diverged_line;
     }
     // Version 0.4.0 did not record which backup a cluster was restored from.
     let superseded_until = if best.superseded_until == 0 { best.cut } else { best.superseded_until };
@@ -153,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_compete_until_one_is_given_up() {
+    fn lines_compete_until_one_is_discarded() {
         let manifest =
             |(cluster, cut, superseded_until, rival_cut): (u8, u64, u64, u64)| pb::BackupManifest {
                 cluster_id: vec![cluster].into(),
@@ -177,9 +180,9 @@ mod tests {
     }
 
     #[test]
-    fn a_slightly_later_backup_is_known_and_kept_only_if_it_has_no_later_entries() {
+    fn slightly_later_backup_is_known_and_kept_only_without_later_entries() {
         const SECOND: u64 = 1_000_000_000;
-        let review = Review { known_until: Time(10 * SECOND), kept_until: Some(Time(10 * SECOND)) };
+        let review = BackupReview { known_until: Time(10 * SECOND), kept_until: Some(Time(10 * SECOND)) };
         let knows = |cut: u64, last_entry: u64| {
             let groups = vec![pb::BackupGroup { clock: last_entry * SECOND, ..Default::default() }];
             let manifest = pb::BackupManifest { cut: cut * SECOND, groups, ..Default::default() };

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use eggs_proto::{Message as _, pb};
 
 use crate::error::BackupError;
-use crate::files::{self, Name};
+use crate::files::{self, BackupFileName};
 
 /// Maximum number of names in one call to [`Place::delete`].
 pub const DELETE_MAX: usize = 256;
@@ -27,7 +27,7 @@ pub enum PlaceError {
 
 /// Storage for immutable backup files. The files are named as defined by [`BackupFileName`], and are at most
 /// [`files::FILE_BYTES_MAX`] bytes long.
-pub trait Place {
+pub trait BackupStorage {
     /// Stores a file atomically and durably. Storing the same bytes again succeeds, but an existing file with
     /// different contents is never replaced.
     fn put(&self, name: &str, bytes: Bytes) -> impl Future<Output = Result<(), PlaceError>>;
@@ -43,34 +43,34 @@ pub trait Place {
 
 /// The backup files that a place contained when it was listed. Files with unrecognized names are omitted.
 #[derive(Debug, Clone, Default)]
-pub struct Listing {
-    names: BTreeMap<Name, String>,
+pub struct PlaceListing {
+    names: BTreeMap<BackupFileName, String>,
 }
 
-impl Listing {
+impl PlaceListing {
     /// Lists the backup files in `place`.
     ///
     /// # Errors
     /// Fails if the place does not respond.
-    pub async fn read(place: &impl Place) -> Result<Listing, BackupError> {
+    pub async fn read(place: &impl BackupStorage) -> Result<PlaceListing, BackupError> {
         let listed = place.list().await.map_err(|error| BackupError::Place(error.to_string()))?;
-        let names = listed.into_iter().filter_map(|text| Some((Name::parse(&text)?, text)));
-        Ok(Listing { names: names.collect() })
+        let names = listed.into_iter().filter_map(|text| Some((BackupFileName::parse(&text)?, text)));
+        Ok(PlaceListing { names: names.collect() })
     }
 
-    pub fn names(&self) -> impl Iterator<Item = Name> + '_ {
+    pub fn names(&self) -> impl Iterator<Item = BackupFileName> + '_ {
         self.names.keys().copied()
     }
 
     /// Returns the numbers of the manifests, oldest first.
     pub fn manifests(&self) -> Vec<u64> {
-        let manifests = self.names().filter(|name| matches!(name, Name::Manifest(_)));
-        manifests.map(Name::number).collect()
+        let manifests = self.names().filter(|name| matches!(name, BackupFileName::Manifest(_)));
+        manifests.map(BackupFileName::number).collect()
     }
 
     /// Returns the first file that `manifest` references but that is missing from the listing.
-    pub fn lacks(&self, manifest: &pb::BackupManifest) -> Option<Name> {
-        files::runs(manifest).flat_map(Name::of_run).find(|name| !self.names.contains_key(name))
+    pub fn first_missing_file(&self, manifest: &pb::BackupManifest) -> Option<BackupFileName> {
+        files::runs(manifest).flat_map(BackupFileName::of_run).find(|name| !self.names.contains_key(name))
     }
 }
 
@@ -78,9 +78,9 @@ impl Listing {
 ///
 /// # Errors
 /// Fails if the file is missing or damaged, or if the place does not respond.
-pub async fn read_file(place: &impl Place, name: Name) -> Result<Bytes, BackupError> {
+pub async fn read_file(place: &impl BackupStorage, name: BackupFileName) -> Result<Bytes, BackupError> {
     let text = name.to_string();
-    let bytes = place.get(&text).await.map_err(|error| BackupError::of_file(&text, error))?;
+    let bytes = place.get(&text).await.map_err(|error| BackupError::from_place_error(&text, error))?;
     files::open(name, &bytes)
 }
 
@@ -88,8 +88,11 @@ pub async fn read_file(place: &impl Place, name: Name) -> Result<Bytes, BackupEr
 ///
 /// # Errors
 /// Fails in the same cases as [`read_file`].
-pub async fn read_manifest(place: &impl Place, number: u64) -> Result<pb::BackupManifest, BackupError> {
-    let name = Name::Manifest(number);
+pub async fn read_manifest(
+    place: &impl BackupStorage,
+    number: u64,
+) -> Result<pb::BackupManifest, BackupError> {
+    let name = BackupFileName::Manifest(number);
     let body = read_file(place, name).await?;
     let manifest = pb::BackupManifest::decode(body).ok().filter(|manifest| manifest.number == number);
     manifest.ok_or_else(|| BackupError::Damaged(format!("{name} is not a manifest")))
@@ -99,8 +102,8 @@ pub async fn read_manifest(place: &impl Place, number: u64) -> Result<pb::Backup
 ///
 /// # Errors
 /// Fails if the place does not respond, or if a newer version has written to it.
-pub async fn newest(place: &impl Place) -> Result<Option<pb::BackupManifest>, BackupError> {
-    for number in Listing::read(place).await?.manifests().into_iter().rev() {
+pub async fn newest(place: &impl BackupStorage) -> Result<Option<pb::BackupManifest>, BackupError> {
+    for number in PlaceListing::read(place).await?.manifests().into_iter().rev() {
         match read_manifest(place, number).await {
             Ok(manifest) if manifest.cut != 0 => return Ok(Some(manifest)),
             Ok(_) | Err(BackupError::Damaged(_)) => {}
@@ -115,27 +118,27 @@ pub async fn newest(place: &impl Place) -> Result<Option<pb::BackupManifest>, Ba
 ///
 /// # Errors
 /// Fails at the first damaged file, or if the place does not respond.
-pub async fn scrub(place: &impl Place, manifest: &pb::BackupManifest) -> Result<(), BackupError> {
+pub async fn scrub(place: &impl BackupStorage, manifest: &pb::BackupManifest) -> Result<(), BackupError> {
     let runs: Vec<pb::BackupRun> = files::runs(manifest).copied().collect();
     for run in runs {
         // Stop at the first missing file, since the run is useless without it. This also bounds the work by
         // the files that exist, whatever count the manifest states.
         for index in 0..run.files {
-            if !scrub_file(place, Name::of_part(&run, index)).await? {
+            if !scrub_file(place, BackupFileName::of_part(&run, index)).await? {
                 break;
             }
         }
     }
-    scrub_file(place, Name::Manifest(manifest.number)).await.map(drop)
+    scrub_file(place, BackupFileName::Manifest(manifest.number)).await.map(drop)
 }
 
 /// Verifies one file, and deletes it if it is damaged. Returns whether the file exists.
-async fn scrub_file(place: &impl Place, name: Name) -> Result<bool, BackupError> {
+async fn scrub_file(place: &impl BackupStorage, name: BackupFileName) -> Result<bool, BackupError> {
     let text = name.to_string();
     let checked = match place.get(&text).await {
         Ok(bytes) => files::open(name, &bytes),
         Err(PlaceError::Missing) => return Ok(false),
-        Err(error) => Err(BackupError::of_file(&text, error)),
+        Err(error) => Err(BackupError::from_place_error(&text, error)),
     };
     if matches!(checked, Err(BackupError::Damaged(_))) {
         delete(place, vec![name]).await?;
@@ -147,26 +150,33 @@ async fn scrub_file(place: &impl Place, name: Name) -> Result<bool, BackupError>
 ///
 /// # Errors
 /// Fails if the place does not respond.
-pub async fn clear(place: &impl Place) -> Result<(), BackupError> {
-    let listing = Listing::read(place).await?;
+pub async fn clear(place: &impl BackupStorage) -> Result<(), BackupError> {
+    let listing = PlaceListing::read(place).await?;
     delete(place, listing.names().collect()).await
 }
 
 /// Adds the header and checksum to `body` and stores the file. Returns the length of the file.
-pub(crate) async fn write_file(place: &impl Place, name: Name, body: &[u8]) -> Result<u64, BackupError> {
+pub(crate) async fn write_file(
+    place: &impl BackupStorage,
+    name: BackupFileName,
+    body: &[u8],
+) -> Result<u64, BackupError> {
     let text = name.to_string();
     let bytes = files::seal(name, body);
     let length = bytes.len() as u64;
-    place.put(&text, bytes).await.map_err(|error| BackupError::of_file(&text, error))?;
+    place.put(&text, bytes).await.map_err(|error| BackupError::from_place_error(&text, error))?;
     Ok(length)
 }
 
 /// Deletes the named files. Manifests are deleted first, so that no manifest is left without its files.
-pub(crate) async fn delete(place: &impl Place, names: Vec<Name>) -> Result<(), BackupError> {
-    let (manifests, parts): (Vec<Name>, Vec<Name>) =
-        names.into_iter().partition(|name| matches!(name, Name::Manifest(_)));
+pub(crate) async fn delete(
+    place: &impl BackupStorage,
+    names: Vec<BackupFileName>,
+) -> Result<(), BackupError> {
+    let (manifests, parts): (Vec<BackupFileName>, Vec<BackupFileName>) =
+        names.into_iter().partition(|name| matches!(name, BackupFileName::Manifest(_)));
     for names in [manifests, parts] {
-        let texts: Vec<String> = names.iter().map(Name::to_string).collect();
+        let texts: Vec<String> = names.iter().map(BackupFileName::to_string).collect();
         for batch in texts.chunks(DELETE_MAX) {
             place.delete(batch).await.map_err(|error| BackupError::Place(error.to_string()))?;
         }

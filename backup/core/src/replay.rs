@@ -13,7 +13,7 @@ use eggs_proto::{GroupId, Message as _, Time, pb};
 const COMMIT_ROWS: usize = 256;
 
 /// A table that a replay writes to. The table must be empty at the start.
-pub trait State: Table {
+pub trait ReplayTable: Table {
     /// Applies `batch` to the table.
     ///
     /// # Errors
@@ -21,7 +21,7 @@ pub trait State: Table {
     fn commit(&mut self, batch: Batch) -> Result<(), TableError>;
 }
 
-impl State for MemoryTable {
+impl ReplayTable for MemoryTable {
     fn commit(&mut self, batch: Batch) -> Result<(), TableError> {
         self.apply(batch);
         Ok(())
@@ -41,7 +41,7 @@ pub enum ReplayError {
 /// Replays one group up to the backup's cut. Pass it the records of the group's base snapshot, and then the
 /// records of the manifest's log, in order.
 #[derive(Debug)]
-pub struct Replay<M, S> {
+pub struct GroupReplay<M, S> {
     machine: M,
     state: S,
     hash: StateHash,
@@ -55,20 +55,20 @@ pub struct Replay<M, S> {
 
 /// The state of a group as of the backup's cut.
 #[derive(Debug)]
-pub struct Replayed<M, S> {
+pub struct ReplayedGroup<M, S> {
     machine: M,
     pub group: GroupId,
     pub state: S,
     pub hash: StateHash,
 }
 
-impl<M: Machine, S: State> Replay<M, S> {
+impl<M: Machine, S: ReplayTable> GroupReplay<M, S> {
     /// Starts a replay of the group that `stored` describes.
     ///
     /// # Errors
     /// Fails if the state cannot be written.
     pub fn new(machine: M, state: S, stored: &pb::BackupGroup, cut: Time) -> Result<Self, ReplayError> {
-        let mut replay = Replay {
+        let mut replay = GroupReplay {
             machine,
             state,
             hash: StateHash::default(),
@@ -117,7 +117,7 @@ impl<M: Machine, S: State> Replay<M, S> {
     ///
     /// # Errors
     /// Fails if entries are missing or the state hash differs.
-    pub fn finish(self) -> Result<Replayed<M, S>, ReplayError> {
+    pub fn finish(self) -> Result<ReplayedGroup<M, S>, ReplayError> {
         let group = self.group();
         if self.index < self.stored.index {
             return Err(ReplayError::Gap { group, missing: self.index + 1 });
@@ -130,7 +130,7 @@ impl<M: Machine, S: State> Replay<M, S> {
         if hash.to_bytes()[..] != self.stored.hash[..] {
             return Err(ReplayError::OtherState { group });
         }
-        Ok(Replayed { machine: self.machine, group, state: self.state, hash: self.hash })
+        Ok(ReplayedGroup { machine: self.machine, group, state: self.state, hash: self.hash })
     }
 
     fn group(&self) -> GroupId {
@@ -180,7 +180,7 @@ impl<M: Machine, S: State> Replay<M, S> {
     }
 }
 
-impl<M: Machine, S: State> Replayed<M, S> {
+impl<M: Machine, S: ReplayTable> ReplayedGroup<M, S> {
     /// Prepares the group for use in a new cluster. Skips the ids that may have been allocated by the old
     /// cluster, or by `restores` − 1 other restores since the backup (BK-4), and advances the group's clock
     /// past `now`.

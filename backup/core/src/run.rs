@@ -5,8 +5,8 @@ use bytes::{Buf as _, BytesMut};
 use eggs_proto::{Message as _, pb};
 
 use crate::error::BackupError;
-use crate::files::Name;
-use crate::place::{Place, read_file, write_file};
+use crate::files::BackupFileName;
+use crate::place::{BackupStorage, read_file, write_file};
 
 /// Writes a run of records. Buffers at most one file and one record in memory.
 #[derive(Debug)]
@@ -34,7 +34,7 @@ impl RunWriter {
 
     pub(crate) async fn push(
         &mut self,
-        place: &impl Place,
+        place: &impl BackupStorage,
         record: &pb::BackupRecord,
     ) -> Result<(), BackupError> {
         let encoded = record.encode_to_vec();
@@ -47,15 +47,15 @@ impl RunWriter {
     }
 
     /// Writes the buffered records durably, and returns the description of the run.
-    pub(crate) async fn finish(&mut self, place: &impl Place) -> Result<pb::BackupRun, BackupError> {
+    pub(crate) async fn finish(&mut self, place: &impl BackupStorage) -> Result<pb::BackupRun, BackupError> {
         if !self.buffer.is_empty() {
             self.write(place, self.buffer.len()).await?;
         }
         Ok(self.run)
     }
 
-    async fn write(&mut self, place: &impl Place, length: usize) -> Result<(), BackupError> {
-        let name = Name::of_part(&self.run, self.run.files);
+    async fn write(&mut self, place: &impl BackupStorage, length: usize) -> Result<(), BackupError> {
+        let name = BackupFileName::of_part(&self.run, self.run.files);
         self.run.bytes += write_file(place, name, &self.buffer[..length]).await?;
         self.run.files += 1;
         self.buffer.drain(..length);
@@ -80,7 +80,10 @@ impl RunReader {
     ///
     /// # Errors
     /// Fails if a file is missing or damaged, or if the place does not respond.
-    pub async fn next(&mut self, place: &impl Place) -> Result<Option<pb::BackupRecord>, BackupError> {
+    pub async fn next(
+        &mut self,
+        place: &impl BackupStorage,
+    ) -> Result<Option<pb::BackupRecord>, BackupError> {
         loop {
             if let Some(record) = self.take_record()? {
                 return Ok(Some(record));
@@ -88,7 +91,7 @@ impl RunReader {
             if self.files_read == self.run.files {
                 return if self.buffer.is_empty() { Ok(None) } else { Err(self.damaged()) };
             }
-            let body = read_file(place, Name::of_part(&self.run, self.files_read)).await?;
+            let body = read_file(place, BackupFileName::of_part(&self.run, self.files_read)).await?;
             self.buffer.extend_from_slice(&body);
             self.files_read += 1;
         }
@@ -106,7 +109,7 @@ impl RunReader {
     }
 
     fn damaged(&self) -> BackupError {
-        let name = Name::of_part(&self.run, self.files_read.saturating_sub(1));
+        let name = BackupFileName::of_part(&self.run, self.files_read.saturating_sub(1));
         BackupError::Damaged(format!("{name} has an invalid record"))
     }
 }

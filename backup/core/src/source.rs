@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use eggs_proto::{GroupId, Time, pb};
 
-use crate::lines::Review;
+use crate::lines::BackupReview;
 
 /// The cluster that is being backed up. Every request has a deadline, and errors are single human-readable
 /// lines.
-pub trait Source {
+pub trait BackupSource {
     /// Sends a request to the leader of `group`.
     fn read_log(
         &self,
@@ -24,7 +24,7 @@ pub trait Source {
     fn now(&self) -> Time;
 
     /// Returns the registry's record of diverged backups, according to the latest cluster map.
-    fn review(&self) -> Review;
+    fn review(&self) -> BackupReview;
 
     /// Returns a random number.
     fn entropy(&self) -> u64;

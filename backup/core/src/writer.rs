@@ -19,20 +19,20 @@ use std::time::Duration;
 use bytes::Bytes;
 use eggs_proto::{BlockServiceId, ClusterId, GroupId, Message as _, Time, pb};
 
-pub use self::cut::Round;
-use self::follow::Renewal;
+pub use self::cut::BackupRoundOptions;
+use self::follow::BaseRenewal;
 use crate::error::BackupError;
-use crate::files::{BODY_BYTES_MAX, Name};
-use crate::horizon::Promise;
-use crate::keep::Keep;
+use crate::files::{BODY_BYTES_MAX, BackupFileName};
+use crate::horizon::BackupPromise;
+use crate::keep::CutRetention;
 use crate::lines;
-use crate::place::{Listing, Place, read_manifest, write_file};
+use crate::place::{BackupStorage, PlaceListing, read_manifest, write_file};
 use crate::run::RunWriter;
-use crate::source::Source;
+use crate::source::BackupSource;
 
 /// Size limits for the files and logs in a place. The simulation uses small values.
 #[derive(Debug, Clone, Copy)]
-pub struct Sizes {
+pub struct BackupSizeLimits {
     /// Maximum size of a file's body.
     pub file_bytes: usize,
     /// A run of entries that is shorter than this is rewritten together with the next round's entries, so
@@ -49,9 +49,9 @@ pub struct Sizes {
     pub log_age_max: Duration,
 }
 
-impl Default for Sizes {
-    fn default() -> Sizes {
-        Sizes {
+impl Default for BackupSizeLimits {
+    fn default() -> BackupSizeLimits {
+        BackupSizeLimits {
             file_bytes: BODY_BYTES_MAX,
             tail_bytes: 256 << 10,
             log_bytes_min: 64 << 20,
@@ -64,22 +64,22 @@ impl Default for Sizes {
 /// Configuration of a backup writer: which groups to back up, where to store them, and how long to keep the
 /// backups.
 #[derive(Debug, Clone)]
-pub struct Plan {
+pub struct BackupWriterConfig {
     pub cluster: ClusterId,
     /// The disk or bucket that stores the backups.
     pub place: BlockServiceId,
     /// The groups to back up: the shards and the coordinator.
     pub groups: Vec<GroupId>,
-    pub keep: Keep,
-    pub sizes: Sizes,
+    pub keep: CutRetention,
+    pub sizes: BackupSizeLimits,
 }
 
 /// Writes backups to one place. The writer must be reopened after some errors: see
 /// [`BackupError::ends_writer`].
 #[derive(Debug)]
-pub struct Writer<P> {
+pub struct BackupWriter<P> {
     place: P,
-    plan: Plan,
+    plan: BackupWriterConfig,
     /// The readable manifests in the place, by number.
     manifests: BTreeMap<u64, pb::BackupManifest>,
     /// The next manifest to be written, without its groups and its last run.
@@ -87,18 +87,22 @@ pub struct Writer<P> {
     groups: BTreeMap<GroupId, pb::BackupGroup>,
     log: RunWriter,
     /// The groups that need a new base snapshot, each with the reason.
-    renewals: BTreeMap<GroupId, Renewal>,
+    renewals: BTreeMap<GroupId, BaseRenewal>,
 }
 
-impl<P: Place> Writer<P> {
+impl<P: BackupStorage> BackupWriter<P> {
     /// Opens a writer that continues from the newest manifest in the place. Starts from scratch if that
     /// manifest is damaged or belongs to another line (history).
     ///
     /// # Errors
     /// Fails if the place does not respond, if a newer version has written to it, or if its backup is ahead
     /// of the cluster.
-    pub async fn open(place: P, plan: Plan, source: &impl Source) -> Result<Writer<P>, BackupError> {
-        let listing = Listing::read(&place).await?;
+    pub async fn open(
+        place: P,
+        plan: BackupWriterConfig,
+        source: &impl BackupSource,
+    ) -> Result<BackupWriter<P>, BackupError> {
+        let listing = PlaceListing::read(&place).await?;
         let numbers = listing.manifests();
         let mut manifests = BTreeMap::new();
         for &number in &numbers {
@@ -119,12 +123,13 @@ impl<P: Place> Writer<P> {
             last += 1;
             let newest = manifests.values().next_back().cloned().unwrap_or_default();
             let copy = pb::BackupManifest { number: last, ..newest };
-            write_file(&place, Name::Manifest(last), &copy.encode_to_vec()).await?;
+            write_file(&place, BackupFileName::Manifest(last), &copy.encode_to_vec()).await?;
             manifests.insert(last, copy);
         }
-        let is_usable = |manifest: &&pb::BackupManifest| is_continued && listing.lacks(manifest).is_none();
+        let is_usable =
+            |manifest: &&pb::BackupManifest| is_continued && listing.first_missing_file(manifest).is_none();
         let continued = manifests.get(&last).filter(is_usable).cloned().unwrap_or_default();
-        let mut writer = Writer {
+        let mut writer = BackupWriter {
             log: RunWriter::new(0, 0, plan.sizes.file_bytes),
             place,
             plan,
@@ -145,22 +150,22 @@ impl<P: Place> Writer<P> {
     /// Returns the oldest manifest whose blocks must not be erased.
     pub fn oldest_promised(&self) -> Option<&pb::BackupManifest> {
         match self.plan.keep {
-            Keep::Newest => self.newest(),
-            Keep::For(_) => self.backups().next(),
+            CutRetention::Newest => self.newest(),
+            CutRetention::For(_) => self.backups().next(),
         }
     }
 
     /// Returns which garbage must be kept for this place's backups. Call this only after
     /// [`BackupWriter::cut`] or [`BackupWriter::tidy`] has succeeded, because until then another janitor may
     /// have written a newer manifest.
-    pub fn promise(&self) -> Promise {
-        self.oldest_promised().map(Promise::of).unwrap_or_default()
+    pub fn promise(&self) -> BackupPromise {
+        self.oldest_promised().map(BackupPromise::of).unwrap_or_default()
     }
 
     /// Returns whether a new cut would capture new changes of the shards or the coordinator. Uses the log
     /// indexes in `map`, so it does not wake any group.
     pub fn is_behind(&self, map: &pb::ClusterMapReply) -> bool {
-        self.has_news() || self.lacks_entries(map)
+        self.has_new_changes() || self.lacks_entries(map)
     }
 
     /// Returns whether [`BackupWriter::follow`] would read new entries, judging by the log indexes in `map`.
@@ -176,7 +181,7 @@ impl<P: Place> Writer<P> {
     ///
     /// # Errors
     /// Fails if the registry does not respond.
-    pub async fn lacks_registry(&self, source: &impl Source) -> Result<bool, BackupError> {
+    pub async fn lacks_registry(&self, source: &impl BackupSource) -> Result<bool, BackupError> {
         let known_digest = self.newest().map(|newest| newest.registry_digest.clone()).unwrap_or_default();
         let op = pb::ReadRegistry { known_digest: known_digest.clone(), after: Bytes::new() };
         let reply = source.read_registry(op).await.map_err(BackupError::Source)?;
@@ -184,26 +189,26 @@ impl<P: Place> Writer<P> {
     }
 
     /// Returns whether a round would remove old files, which may still contain purged names.
-    pub fn is_stale(&self, source: &impl Source) -> bool {
+    pub fn is_stale(&self, source: &impl BackupSource) -> bool {
         let has_old_log =
             self.groups.values().any(|stored| follow::is_old(stored, source.now(), self.plan.sizes));
-        has_old_log || self.staying(source).len() < self.manifests.len()
+        has_old_log || self.retained(source).len() < self.manifests.len()
     }
 
     /// Ensures that the next backup reuses no file that was written before `instant`.
-    pub fn distrust_before(&mut self, instant: Time, source: &impl Source) {
+    pub fn distrust_before(&mut self, instant: Time, source: &impl BackupSource) {
         if Time(self.draft.begun_at) < instant {
             self.renewals.clear();
             self.begin_draft(pb::BackupManifest::default(), self.draft.number, source);
         }
     }
 
-    pub fn set_keep(&mut self, keep: Keep) {
+    pub fn set_keep(&mut self, keep: CutRetention) {
         self.plan.keep = keep;
     }
 
     /// Returns whether the draft contains changes that a restore of the newest manifest would lack.
-    fn has_news(&self) -> bool {
+    fn has_new_changes(&self) -> bool {
         let Some(newest) = self.newest() else { return true };
         let is_same = self.groups.values().eq(&newest.groups) && self.draft.registry == newest.registry;
         !is_same || self.latest_clock() > Time(newest.cut)
@@ -218,7 +223,7 @@ impl<P: Place> Writer<P> {
     }
 
     /// Starts the draft of manifest `number`, based on the manifest `continued`.
-    fn begin_draft(&mut self, mut continued: pb::BackupManifest, number: u64, source: &impl Source) {
+    fn begin_draft(&mut self, mut continued: pb::BackupManifest, number: u64, source: &impl BackupSource) {
         let empty =
             |&group: &GroupId| (group, pb::BackupGroup { group: group.0.into(), ..Default::default() });
         self.groups = self.plan.groups.iter().map(empty).collect();
@@ -230,7 +235,7 @@ impl<P: Place> Writer<P> {
         self.log = self.begin_run(source);
     }
 
-    fn begin_run(&self, source: &impl Source) -> RunWriter {
+    fn begin_run(&self, source: &impl BackupSource) -> RunWriter {
         RunWriter::new(self.draft.number, source.entropy(), self.plan.sizes.file_bytes)
     }
 }

@@ -17,7 +17,7 @@ use futures_util::stream::{self, StreamExt as _};
 
 use crate::error::Result;
 use crate::folder::{RecordReader, RecordWriter, WorkFolder};
-use crate::progress::{Progress, Stage};
+use crate::progress::{RestoreProgress, RestoreStage};
 
 /// Number of spans whose blocks are checked in one batch.
 const BATCH_SPANS: usize = 512;
@@ -29,7 +29,7 @@ const TRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// The spans that a backup references, stored in one temporary file per shard.
 #[derive(Debug)]
-pub(super) struct Spans {
+pub(super) struct BackupSpans {
     folder: Arc<WorkFolder>,
     /// Set if the backup is in a bucket. The bucket must then be sufficient for a restore without any disks.
     bucket: Option<BucketPlace>,
@@ -56,7 +56,7 @@ pub struct SpanCounts {
     pub first_lost: Option<InodeId>,
 }
 
-struct Checker<'a> {
+struct SpanChecker<'a> {
     upkeep: &'a Upkeep,
     /// Flags of the working disks and buckets, by block service id.
     services: BTreeMap<u64, u32>,
@@ -64,16 +64,16 @@ struct Checker<'a> {
     counts: SpanCounts,
 }
 
-struct Item {
+struct SpanToCheck {
     file: InodeId,
     span: pb::Span,
     /// Whether this span was sampled to be read in full.
     is_read: bool,
 }
 
-impl Spans {
-    pub fn new(folder: &Arc<WorkFolder>, bucket: Option<BucketPlace>) -> Spans {
-        Spans { folder: Arc::clone(folder), bucket, count: AtomicU64::new(0) }
+impl BackupSpans {
+    pub fn new(folder: &Arc<WorkFolder>, bucket: Option<BucketPlace>) -> BackupSpans {
+        BackupSpans { folder: Arc::clone(folder), bucket, count: AtomicU64::new(0) }
     }
 
     pub fn note_shard(&self, shard: ShardId, view: &dyn Table) -> Result {
@@ -99,13 +99,13 @@ impl Spans {
         upkeep: &Upkeep,
         map: &pb::ClusterMapReply,
         share: f64,
-        progress: &Progress,
+        progress: &RestoreProgress,
     ) -> Result<SpanCounts> {
-        progress.begin(Stage::CheckingBlocks, self.count.load(Relaxed));
+        progress.begin(RestoreStage::CheckingBlocks, self.count.load(Relaxed));
         let working = map.block_services.iter().filter(|info| info.flags & (flags::STALE | flags::LOST) == 0);
         let services = working.map(|info| (info.id, info.flags)).collect();
         let bucket = self.bucket.map(|bucket| bucket.id);
-        let mut checker = Checker { upkeep, services, bucket, counts: SpanCounts::default() };
+        let mut checker = SpanChecker { upkeep, services, bucket, counts: SpanCounts::default() };
         // Start at a random offset, so that each drill samples different spans.
         let mut due = f64::from(getrandom::u32().unwrap_or(0)) / (f64::from(u32::MAX) + 1.0);
         let mut batch = Vec::new();
@@ -113,7 +113,11 @@ impl Spans {
             let mut records = RecordReader::open(self.path(shard))?;
             while let Some(([file], encoded)) = records.read()? {
                 due = due.fract() + share;
-                batch.push(Item { file: InodeId(file), span: records.decode(encoded)?, is_read: due >= 1.0 });
+                batch.push(SpanToCheck {
+                    file: InodeId(file),
+                    span: records.decode(encoded)?,
+                    is_read: due >= 1.0,
+                });
                 if batch.len() == BATCH_SPANS {
                     checker.check(std::mem::take(&mut batch)).await;
                     progress.set(checker.counts.checked);
@@ -129,8 +133,8 @@ impl Spans {
     }
 }
 
-impl Checker<'_> {
-    async fn check(&mut self, batch: Vec<Item>) {
+impl SpanChecker<'_> {
+    async fn check(&mut self, batch: Vec<SpanToCheck>) {
         self.counts.checked += batch.len() as u64;
         for item in batch.iter().filter(|item| item.is_read) {
             self.counts.read += 1;
@@ -146,7 +150,7 @@ impl Checker<'_> {
     }
 
     /// Returns the spans that have too few blocks on disks to be read.
-    async fn not_on_disks(&self, mut items: Vec<Item>) -> Vec<Item> {
+    async fn not_on_disks(&self, mut items: Vec<SpanToCheck>) -> Vec<SpanToCheck> {
         let mut right = vec![0; items.len()];
         for is_read in [false, true] {
             let mut blocks = Vec::new();
@@ -154,7 +158,10 @@ impl Checker<'_> {
                 let on_disks = expected(&item.span).filter(|block| self.is_bucket(block) == Some(false));
                 blocks.extend(on_disks.map(|block| (index, block)));
             }
-            for index in self.right_ones(blocks, if is_read { Look::Check } else { Look::Find }).await {
+            for index in self
+                .verify_blocks(blocks, if is_read { BlockCheckMode::Check } else { BlockCheckMode::Find })
+                .await
+            {
                 right[index] += 1;
             }
         }
@@ -164,17 +171,17 @@ impl Checker<'_> {
     }
 
     /// Returns the spans that have no intact object in a bucket.
-    async fn not_in_bucket(&self, items: Vec<Item>) -> Vec<Item> {
-        let object = |(index, item): (usize, &Item)| {
+    async fn not_in_bucket(&self, items: Vec<SpanToCheck>) -> Vec<SpanToCheck> {
+        let object = |(index, item): (usize, &SpanToCheck)| {
             let object = expected(&item.span).find(|block| self.is_bucket(block) == Some(true))?;
             self.bucket.is_none_or(|bucket| bucket.0 == object.block_service).then_some((index, object))
         };
         let objects = items.iter().enumerate().filter_map(object).collect();
         let mut is_there = vec![false; items.len()];
-        for index in self.right_ones(objects, Look::Check).await {
+        for index in self.verify_blocks(objects, BlockCheckMode::Check).await {
             is_there[index] = true;
         }
-        let unless_good = |(item, is_there): (Item, bool)| async move {
+        let unless_good = |(item, is_there): (SpanToCheck, bool)| async move {
             let is_good = is_there && (!item.is_read || self.reads_object(&item).await);
             (!is_good).then_some(item)
         };
@@ -183,7 +190,7 @@ impl Checker<'_> {
         looks.filter_map(std::future::ready).collect().await
     }
 
-    async fn reads_object(&self, item: &Item) -> bool {
+    async fn reads_object(&self, item: &SpanToCheck) -> bool {
         for _ in 0..TRIES_MAX {
             match self.upkeep.read_object(item.file, &item.span).await {
                 BlockVerdict::Unknown(_) => tokio::time::sleep(TRY_PAUSE).await,
@@ -195,7 +202,11 @@ impl Checker<'_> {
 
     /// Verifies `blocks`, each of which is paired with the index of its span. Returns that index once for
     /// every block that passes.
-    async fn right_ones(&self, mut blocks: Vec<(usize, pb::ExpectedBlock)>, look: Look) -> Vec<usize> {
+    async fn verify_blocks(
+        &self,
+        mut blocks: Vec<(usize, pb::ExpectedBlock)>,
+        look: BlockCheckMode,
+    ) -> Vec<usize> {
         let mut right = Vec::new();
         for tries in 0..TRIES_MAX {
             if blocks.is_empty() {
@@ -206,8 +217,8 @@ impl Checker<'_> {
             }
             let asked: Vec<pb::ExpectedBlock> = blocks.iter().map(|&(_, block)| block).collect();
             let verdicts = match look {
-                Look::Find => self.upkeep.find_blocks(&asked).await,
-                Look::Check => self.upkeep.check_blocks(asked).await,
+                BlockCheckMode::Find => self.upkeep.find_blocks(&asked).await,
+                BlockCheckMode::Check => self.upkeep.check_blocks(asked).await,
             };
             for ((index, block), verdict) in std::mem::take(&mut blocks).into_iter().zip(verdicts) {
                 match verdict {
@@ -228,7 +239,7 @@ impl Checker<'_> {
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Look {
+enum BlockCheckMode {
     /// Checks only that a disk has the block.
     Find,
     /// Verifies the block. A disk reads the whole block, and a bucket compares the object's size and recorded

@@ -9,7 +9,7 @@ use eggs_proto::text::count;
 
 use crate::error::{Error, Result};
 use crate::folder::WorkFolder;
-use crate::progress::{Progress, Stage};
+use crate::progress::{RestoreProgress, RestoreStage};
 use crate::rebuild::HOST;
 
 /// Timeout for requests to the rebuilt copy. It is long because the copy shares its machine with other
@@ -18,16 +18,16 @@ const REQUEST_MAX: Duration = Duration::from_secs(120);
 /// Maximum time to wait for the transactions that were in progress at the backup's cut. Some of them must
 /// wait for a lease to expire.
 const TRANSACTIONS_MAX: Duration = Duration::from_secs(600);
-const LOOK_PAUSE: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Starts the rebuilt stores in `folder` and runs fsck on them. The stores are closed before this function
 /// returns, even if `stop` was cancelled.
 pub(super) async fn fsck(
     folder: &WorkFolder,
-    progress: &Progress,
+    progress: &RestoreProgress,
     stop: &CancellationToken,
 ) -> Result<FsckReport> {
-    progress.begin(Stage::Starting, 0);
+    progress.begin(RestoreStage::Starting, 0);
     let mut copy = MetadataOnly::start(folder.path().to_owned(), HOST.to_owned())
         .await
         .map_err(|why| Error::Copy(why.into()))?;
@@ -48,23 +48,23 @@ pub(super) fn problem(report: &FsckReport) -> Option<String> {
     Some(format!("fsck has {findings}, the first: {}: {}: {}", first.place, first.invariant, first.message))
 }
 
-async fn check(copy: ClientBuilder, progress: &Progress) -> Result<FsckReport> {
-    let client = copy.timeout(REQUEST_MAX).connect().await.map_err(unanswered)?;
+async fn check(copy: ClientBuilder, progress: &RestoreProgress) -> Result<FsckReport> {
+    let client = copy.timeout(REQUEST_MAX).connect().await.map_err(copy_request_error)?;
     let finished = tokio::time::timeout(TRANSACTIONS_MAX, until_finished(&client)).await;
-    finished.map_err(|_| Error::damaged("its transactions do not finish"))?.map_err(unanswered)?;
-    progress.begin(Stage::CheckingNames, 0);
-    client.fsck(|checked| progress.set(checked.rows)).await.map_err(unanswered)
+    finished.map_err(|_| Error::damaged("its transactions do not finish"))?.map_err(copy_request_error)?;
+    progress.begin(RestoreStage::CheckingNames, 0);
+    client.fsck(|checked| progress.set(checked.rows)).await.map_err(copy_request_error)
 }
 
 async fn until_finished(client: &Client) -> Result<(), ClientError> {
     while !client.transactions().await?.is_empty() {
-        tokio::time::sleep(LOOK_PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }
 
 /// Reports a failed request to the rebuilt copy as damage to the backup, so that it is not mistaken for an
 /// error from the live cluster.
-fn unanswered(error: ClientError) -> Error {
+fn copy_request_error(error: ClientError) -> Error {
     Error::damaged(format_args!("fsck of its copy has failed: {error}"))
 }

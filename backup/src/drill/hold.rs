@@ -18,18 +18,18 @@ const RENEWAL_PAUSE: Duration = Duration::from_secs(60);
 /// Maximum time to wait for the janitor to acknowledge the hold. The janitor learns of the hold from the
 /// cluster map, and reports it in its next heartbeat.
 const OBEYED_MAX: Duration = Duration::from_secs(120);
-const LOOK_PAUSE: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Debug)]
-pub(super) struct Hold<'a> {
+pub(super) struct DrillHold<'a> {
     client: &'a Client,
     /// Expiry time of the hold, as stored in `held_until` of [`pb::BackupSettings`].
     until: Cell<u64>,
 }
 
-impl<'a> Hold<'a> {
-    pub async fn take(client: &'a Client) -> Result<Hold<'a>> {
-        let hold = Hold { client, until: Cell::new(0) };
+impl<'a> DrillHold<'a> {
+    pub async fn take(client: &'a Client) -> Result<DrillHold<'a>> {
+        let hold = DrillHold { client, until: Cell::new(0) };
         hold.extend().await?;
         Ok(hold)
     }
@@ -44,7 +44,7 @@ impl<'a> Hold<'a> {
                 if backups::report(&map).is_some_and(|report| report.held_until >= until) {
                     return Ok(map);
                 }
-                tokio::time::sleep(LOOK_PAUSE).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
         tokio::time::timeout(OBEYED_MAX, obeyed).await.unwrap_or(Err(Error::NoJanitor))

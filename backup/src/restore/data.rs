@@ -32,12 +32,12 @@ const COPY_OF_SECRET: &str = "copies/secret";
 const WORK: &str = "restoring";
 const DISKS: &str = "disks";
 /// Name prefix of the folders into which a restore moves the files that it replaces.
-const ASIDE: &str = "before-restore-";
+const REPLACED_PREFIX: &str = "before-restore-";
 /// Name of an empty marker file in the registry's store. Until that store has run, the marker means that the
 /// secret in the data directory is new and is not the old cluster's secret.
 const NEW_SECRET: &str = "has-new-secret";
 /// Directory entries that are ignored when deciding whether a directory belongs to another program.
-const NEUTRAL: [&str; 7] =
+const IGNORED_ENTRIES: [&str; 7] =
     ["lost+found", "LOCK", "log", "registries", "s3-address", "listen-address", "grown.toml"];
 /// Number of attempts to take a lock. A killed process may take a moment to release its locks.
 const LOCK_TRIES: usize = 20;
@@ -46,7 +46,7 @@ const LOCK_PAUSE: Duration = Duration::from_millis(50);
 /// A data directory that this restore has locked exclusively. If the restore created the directory and it is
 /// still empty, dropping this value removes it.
 #[derive(Debug)]
-pub(super) struct Data {
+pub(super) struct RestoreDirectory {
     path: PathBuf,
     /// The folders that this restore created, deepest first.
     made: Vec<PathBuf>,
@@ -62,17 +62,17 @@ pub(super) struct OldSecret {
     pub secret: Secret,
 }
 
-impl Data {
+impl RestoreDirectory {
     /// Locks the data directory, creating it if necessary. Fails if it is a directory that a restore must not
     /// modify.
-    pub fn open(path: &Path, disks: &[PathBuf]) -> Result<Data> {
+    pub fn open(path: &Path, disks: &[PathBuf]) -> Result<RestoreDirectory> {
         let made = path.ancestors().take_while(|above| !above.exists()).map(Path::to_owned).collect();
         fs::create_dir_all(path).map_err(about(path))?;
         let locked = File::open(path).map_err(about(path))?;
         if !lock(&locked).map_err(about(path))? {
             return Err(Error::OtherRestore(path.to_owned()));
         }
-        let data = Data { path: path.to_owned(), made, locked };
+        let data = RestoreDirectory { path: path.to_owned(), made, locked };
         let secret = path.join(SECRET);
         if !data.awaits_setup() {
             check_owner(if secret.exists() { &secret } else { path })?;
@@ -235,8 +235,8 @@ impl Data {
         for entry in self.path.read_dir().map_err(about(&self.path))? {
             let name = entry.map_err(about(&self.path))?.file_name();
             // An interrupted restore may have left nothing but its `before-restore-` folder.
-            let is_aside = name.as_encoded_bytes().starts_with(ASIDE.as_bytes());
-            if !is_aside && !NEUTRAL.iter().any(|neutral| name == **neutral) {
+            let is_aside = name.as_encoded_bytes().starts_with(REPLACED_PREFIX.as_bytes());
+            if !is_aside && !IGNORED_ENTRIES.iter().any(|neutral| name == **neutral) {
                 let problem = Problem::Foreign { example: name.to_string_lossy().into_owned() };
                 return Err(Error::Directory(DirectoryError { path: self.path.clone(), problem }));
             }
@@ -258,7 +258,7 @@ impl Data {
     }
 }
 
-impl Drop for Data {
+impl Drop for RestoreDirectory {
     fn drop(&mut self) {
         // Make the removal of the work folder durable. If the folder reappeared after a power failure,
         // `eggsctl up` would not start.
@@ -282,7 +282,7 @@ pub(super) fn check_unused(path: &Path, disks: &[PathBuf]) -> Result {
 /// Returns the name of the folders into which the restore that creates `cluster` moves the files that it
 /// replaces.
 pub(super) fn aside_name(cluster: ClusterId) -> String {
-    format!("{ASIDE}{:.8}", cluster.to_string())
+    format!("{REPLACED_PREFIX}{:.8}", cluster.to_string())
 }
 
 /// Fails if this process runs as root and `path` belongs to another user. The services run as that user, and

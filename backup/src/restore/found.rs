@@ -5,14 +5,14 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use eggs_backup_core::files::Name;
-use eggs_backup_core::{Listing, lines, place};
+use eggs_backup_core::files::BackupFileName;
+use eggs_backup_core::{PlaceListing, lines, place};
 use eggs_proto::{ClusterId, Time, pb};
 use eggs_shuckle_core::restored::Contents;
 use futures_util::stream::{self, StreamExt as _};
 
-use super::given::Given;
-use super::plan::Note;
+use super::given::GivenStorage;
+use super::plan::RestoreNote;
 use crate::error::{Error, Result};
 
 const MANIFESTS_IN_FLIGHT: usize = 8;
@@ -23,11 +23,11 @@ const BEHIND_MAX: Duration = Duration::from_secs(60);
 
 /// A backup that a restore could use: a manifest with a cut, and the disk or bucket on which it was found.
 #[derive(Debug)]
-pub(super) struct Found<'a> {
-    pub place: &'a Given,
+pub(super) struct CandidateBackup<'a> {
+    pub place: &'a GivenStorage,
     pub manifest: pb::BackupManifest,
     /// The first file that the manifest references but that is missing from the disk or bucket, if any.
-    pub lacks: Option<Name>,
+    pub missing_file: Option<BackupFileName>,
     /// Whether this is the newest backup in its place, that is, the place has neither a later cut nor a
     /// later, damaged manifest.
     is_last: bool,
@@ -35,7 +35,10 @@ pub(super) struct Found<'a> {
 
 /// Returns all backups, sorted by restore count and then by cut, highest first. Adds a note for each place or
 /// manifest that cannot be read.
-pub(super) async fn all<'a>(given: &'a [Given], notes: &mut Vec<Note>) -> Result<Vec<Found<'a>>> {
+pub(super) async fn all<'a>(
+    given: &'a [GivenStorage],
+    notes: &mut Vec<RestoreNote>,
+) -> Result<Vec<CandidateBackup<'a>>> {
     let mut all = Vec::new();
     for place in given {
         all.extend(in_place(place, notes).await?);
@@ -47,15 +50,18 @@ pub(super) async fn all<'a>(given: &'a [Given], notes: &mut Vec<Note>) -> Result
 }
 
 /// Returns the backups on one disk or bucket, newest first.
-async fn in_place<'a>(place: &'a Given, notes: &mut Vec<Note>) -> Result<Vec<Found<'a>>> {
+async fn in_place<'a>(
+    place: &'a GivenStorage,
+    notes: &mut Vec<RestoreNote>,
+) -> Result<Vec<CandidateBackup<'a>>> {
     let mut pass_over = |error: Error| {
-        if !place.is_passed_over_after(&error) {
+        if !place.is_skipped_after(&error) {
             return Err(error);
         }
-        notes.push(Note::Unusable { place: place.name.clone(), cut: None, why: error.to_string() });
+        notes.push(RestoreNote::Unusable { place: place.name.clone(), cut: None, why: error.to_string() });
         Ok(())
     };
-    let listing = match Listing::read(place).await {
+    let listing = match PlaceListing::read(place).await {
         Ok(listing) => listing,
         Err(error) => return pass_over(error.into()).map(|()| Vec::new()),
     };
@@ -67,7 +73,12 @@ async fn in_place<'a>(place: &'a Given, notes: &mut Vec<Note>) -> Result<Vec<Fou
     while let Some(manifest) = manifests.next().await {
         match manifest {
             Ok(manifest) if manifest.cut == 0 => continue,
-            Ok(manifest) => found.push(Found { place, lacks: listing.lacks(&manifest), manifest, is_last }),
+            Ok(manifest) => found.push(CandidateBackup {
+                place,
+                missing_file: listing.first_missing_file(&manifest),
+                manifest,
+                is_last,
+            }),
             Err(error) => pass_over(error.into())?,
         }
         is_last = false;
@@ -75,7 +86,7 @@ async fn in_place<'a>(place: &'a Given, notes: &mut Vec<Note>) -> Result<Vec<Fou
     Ok(found)
 }
 
-impl Found<'_> {
+impl CandidateBackup<'_> {
     pub fn cut(&self) -> Time {
         Time(self.manifest.cut)
     }
@@ -85,32 +96,32 @@ impl Found<'_> {
     }
 
     /// Returns whether restoring the best backup in `all` would lose changes that this backup has.
-    pub fn competes_with(&self, all: &[Found<'_>]) -> bool {
+    pub fn competes_with(&self, all: &[CandidateBackup<'_>]) -> bool {
         all.first().is_some_and(|best| lines::competes(&best.manifest, &self.manifest))
     }
 
     /// Returns the latest backup in `all`, if it is later than this backup.
-    pub fn newer(&self, all: &[Found<'_>]) -> Option<pb::NewerBackup> {
+    pub fn newer(&self, all: &[CandidateBackup<'_>]) -> Option<pb::NewerBackup> {
         let latest = all.iter().filter(|other| other.cut() > self.cut()).max_by_key(|other| other.cut())?;
         Some(pb::NewerBackup { block_service: latest.place.id.0, cut: latest.manifest.cut })
     }
 
     /// Returns whether the old cluster guaranteed to keep the blocks that this backup references on the
     /// `given` disks and buckets (BK-2).
-    pub fn is_promised(&self, given: &[Given], all: &[Found<'_>]) -> bool {
+    pub fn is_promised(&self, given: &[GivenStorage], all: &[CandidateBackup<'_>]) -> bool {
         // Backups in a bucket do not protect blocks on disks from being erased.
         if self.place.as_disk().is_none() {
             return given.iter().all(|one| one.as_disk().is_none());
         }
-        let newest = all.iter().map(Found::cut).max().unwrap_or_default();
+        let newest = all.iter().map(CandidateBackup::cut).max().unwrap_or_default();
         self.is_last && newest.since(self.cut()) <= BEHIND_MAX
     }
 
     /// Fails if a disk belongs to a cluster that was created by a later restore than this backup's cluster,
     /// and that has made a backup since.
-    pub fn check_later_restores(&self, given: &[Given], all: &[Found<'_>]) -> Result {
+    pub fn check_later_restores(&self, given: &[GivenStorage], all: &[CandidateBackup<'_>]) -> Result {
         for disk in given.iter().filter(|given| given.as_disk().is_some()) {
-            let is_later = |other: &&Found<'_>| {
+            let is_later = |other: &&CandidateBackup<'_>| {
                 other.manifest.restores > self.manifest.restores
                     && other.cluster() == Some(disk.owner.cluster)
             };
@@ -124,10 +135,11 @@ impl Found<'_> {
     /// Fails if a disk or bucket belongs to a different cluster than this backup. Each restore gives a
     /// cluster a new id, so a disk counts as part of the cluster if the backup lists it, or if it shares a
     /// cluster id with a disk that is part of the cluster.
-    pub fn check_one_cluster(&self, given: &[Given], contents: &Contents) -> Result {
-        let is_listed =
-            |one: &Given| one.id == self.place.id || contents.disks.iter().any(|disk| disk.id == one.id);
-        let ids_of = |one: &Given| [one.formatted_by, one.owner.cluster];
+    pub fn check_one_cluster(&self, given: &[GivenStorage], contents: &Contents) -> Result {
+        let is_listed = |one: &GivenStorage| {
+            one.id == self.place.id || contents.disks.iter().any(|disk| disk.id == one.id)
+        };
+        let ids_of = |one: &GivenStorage| [one.formatted_by, one.owner.cluster];
         let mut ids = BTreeSet::from([contents.cluster]);
         let mut others = Vec::from_iter(given);
         while let Some(index) =

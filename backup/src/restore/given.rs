@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use eggs_backup_core::{Place, PlaceError};
-use eggs_blockd::Owner;
+use eggs_backup_core::{BackupStorage, PlaceError};
+use eggs_blockd::DiskOwner;
 use eggs_blockd::offline::{OfflineBucket, OfflineDisk, OfflineError};
 use eggs_embedded::DISKS_MAX;
 use eggs_proto::{BlockServiceId, ClusterId};
@@ -16,25 +16,25 @@ use futures_util::future::join_all;
 use rustix::fs::Access;
 use rustix::io::Errno;
 
-use super::Restore;
-use super::data::{Data, check_owner};
-use super::plan::{GivenDisk, Note};
+use super::RestoreOptions;
+use super::data::{RestoreDirectory, check_owner};
+use super::plan::{GivenDisk, RestoreNote};
 use crate::error::{Error, Result, about, blocking};
 
 /// Timeout for disk operations. A failing disk may hang forever, so a disk that is unresponsive for this long
 /// is skipped.
-const ANSWER_MAX: Duration = Duration::from_secs(60);
-const SILENT: &str = "the disk does not answer";
+const DISK_TIMEOUT: Duration = Duration::from_secs(60);
+const UNRESPONSIVE: &str = "the disk does not answer";
 
 /// A disk or bucket that was given to a restore. A disk is locked unless the restore is read-only.
 #[derive(Debug)]
-pub(super) struct Given {
+pub(super) struct GivenStorage {
     /// The disk's path or the bucket's address, for use in messages.
     pub name: String,
     pub id: BlockServiceId,
     pub formatted_by: ClusterId,
     /// The cluster that owned the disk or bucket before this restore.
-    pub owner: Owner,
+    pub owner: DiskOwner,
     medium: Medium,
 }
 
@@ -45,25 +45,31 @@ enum Medium {
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Opening {
+struct DiskOpenOptions {
     is_read_only: bool,
     checks_owner: bool,
 }
 
 /// Opens all disks and buckets that were given to the restore. Skips, with a note, each folder that is not a
 /// disk or whose disk is dead.
-pub(super) async fn open(asked: &Restore, data: &Data, notes: &mut Vec<Note>) -> Result<Vec<Given>> {
-    let opening = Opening { is_read_only: asked.is_read_only, checks_owner: !data.awaits_setup() };
+pub(super) async fn open(
+    options: &RestoreOptions,
+    data: &RestoreDirectory,
+    notes: &mut Vec<RestoreNote>,
+) -> Result<Vec<GivenStorage>> {
+    let opening = DiskOpenOptions { is_read_only: options.is_read_only, checks_owner: !data.awaits_setup() };
     let mut seen = BTreeSet::new();
-    let paths =
-        asked.disks.iter().filter(|&path| seen.insert(path.canonicalize().unwrap_or_else(|_| path.clone())));
+    let paths = options
+        .disks
+        .iter()
+        .filter(|&path| seen.insert(path.canonicalize().unwrap_or_else(|_| path.clone())));
     let mut all = Vec::new();
     for opened in join_all(paths.cloned().map(|path| open_disk(path, opening))).await {
         match opened {
             Ok(disk) => all.push(disk),
             Err(Error::Given { name, error: OfflineError::InUse }) => return Err(Error::DiskInUse(name)),
             Err(Error::Given { name, error }) if !matches!(error, OfflineError::Newer(_)) => {
-                notes.push(Note::PassedOver { name, why: error.to_string() });
+                notes.push(RestoreNote::Skipped { name, why: error.to_string() });
             }
             Err(error) => return Err(error),
         }
@@ -71,8 +77,8 @@ pub(super) async fn open(asked: &Restore, data: &Data, notes: &mut Vec<Note>) ->
     if all.len() > DISKS_MAX {
         return Err(Error::TooManyDisks);
     }
-    for bucket in &asked.buckets {
-        all.push(Given::bucket(bucket.clone()).await?);
+    for bucket in &options.buckets {
+        all.push(GivenStorage::bucket(bucket.clone()).await?);
     }
     for (index, one) in all.iter().enumerate() {
         if let Some(other) = all[..index].iter().find(|other| other.id == one.id) {
@@ -80,19 +86,26 @@ pub(super) async fn open(asked: &Restore, data: &Data, notes: &mut Vec<Note>) ->
         }
     }
     if all.is_empty() {
-        return Err(Error::NothingGiven(Note::summary(notes).unwrap_or_else(|| "name some".to_owned())));
+        return Err(Error::NothingGiven(
+            RestoreNote::summary(notes).unwrap_or_else(|| "name some".to_owned()),
+        ));
     }
     Ok(all)
 }
 
-async fn open_disk(path: PathBuf, opening: Opening) -> Result<Given> {
+async fn open_disk(path: PathBuf, opening: DiskOpenOptions) -> Result<GivenStorage> {
     let name = path.display().to_string();
-    let opened = tokio::time::timeout(ANSWER_MAX, blocking(move || Given::disk(&path, opening))).await;
-    opened.unwrap_or_else(|_| Err(Error::Given { name, error: OfflineError::Failed(SILENT.to_owned()) }))
+    let opened =
+        tokio::time::timeout(DISK_TIMEOUT, blocking(move || GivenStorage::disk(&path, opening))).await;
+    opened
+        .unwrap_or_else(|_| Err(Error::Given { name, error: OfflineError::Failed(UNRESPONSIVE.to_owned()) }))
 }
 
-impl Given {
-    fn disk(path: &Path, Opening { is_read_only, checks_owner }: Opening) -> Result<Given> {
+impl GivenStorage {
+    fn disk(
+        path: &Path,
+        DiskOpenOptions { is_read_only, checks_owner }: DiskOpenOptions,
+    ) -> Result<GivenStorage> {
         let path = std::path::absolute(path).map_err(about(path))?;
         let name = path.display().to_string();
         // Report missing permissions as an error, instead of skipping the disk as dead.
@@ -124,17 +137,17 @@ impl Given {
         let formatted_by = disk.formatted_by();
         let owner = disk.owner();
         let medium = Medium::Disk(Arc::new(disk), GivenDisk { path, id, storage_class });
-        Ok(Given { name, id, formatted_by, owner, medium })
+        Ok(GivenStorage { name, id, formatted_by, owner, medium })
     }
 
-    async fn bucket(objects: eggs_cloud::Bucket) -> Result<Given> {
+    async fn bucket(objects: eggs_cloud::Bucket) -> Result<GivenStorage> {
         let name = objects.address().to_string();
         let bucket = OfflineBucket::open(objects).await;
         let bucket = bucket.map_err(|error| Error::Given { name: name.clone(), error })?;
         let id = bucket.service();
         let formatted_by = bucket.formatted_by();
         let owner = bucket.owner();
-        Ok(Given { name, id, formatted_by, owner, medium: Medium::Bucket(Box::new(bucket)) })
+        Ok(GivenStorage { name, id, formatted_by, owner, medium: Medium::Bucket(Box::new(bucket)) })
     }
 
     /// Returns the disk's details, or `None` if this is a bucket.
@@ -148,11 +161,11 @@ impl Given {
     /// Returns whether the restore should try other backups after a backup on this disk or bucket failed with
     /// `error`. An unresponsive bucket is not skipped: the outage is temporary, and must not cause its newest
     /// backup to be lost.
-    pub fn is_passed_over_after(&self, error: &Error) -> bool {
+    pub fn is_skipped_after(&self, error: &Error) -> bool {
         matches!((error, &self.medium), (Error::Damaged(_), _) | (Error::Unread(_), Medium::Disk(..)))
     }
 
-    pub async fn take_over(&self, new: Owner) -> Result {
+    pub async fn take_over(&self, new: DiskOwner) -> Result {
         let taken = match &self.medium {
             Medium::Disk(disk, _) => {
                 let disk = Arc::clone(disk);
@@ -171,12 +184,12 @@ async fn on_disk<T: Send + 'static>(
 ) -> Result<T, PlaceError> {
     let disk = Arc::clone(disk);
     let reading = blocking(move || read(&disk).ok_or(Error::Stopped));
-    let read = tokio::time::timeout(ANSWER_MAX, reading).await;
-    let read = read.map_err(|_| PlaceError::Failed(SILENT.to_owned()))?;
+    let read = tokio::time::timeout(DISK_TIMEOUT, reading).await;
+    let read = read.map_err(|_| PlaceError::Failed(UNRESPONSIVE.to_owned()))?;
     read.unwrap_or_else(|error| Err(PlaceError::Failed(error.to_string())))
 }
 
-impl Place for Given {
+impl BackupStorage for GivenStorage {
     async fn get(&self, name: &str) -> Result<Bytes, PlaceError> {
         match &self.medium {
             Medium::Disk(disk, _) => {

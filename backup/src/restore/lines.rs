@@ -7,13 +7,13 @@ use eggs_backup_core::lines::competes;
 use eggs_proto::Time;
 use eggs_proto::text::utc_minute;
 
-use super::found::Found;
+use super::found::CandidateBackup;
 use crate::error::{Error, Result};
 
 /// Describes one line (a history of backups) by its newest backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Line {
+pub struct BackupLine {
     /// The number by which the user selects this line, starting at 1.
     pub number: usize,
     pub place: String,
@@ -22,8 +22,8 @@ pub struct Line {
     pub origin: String,
 }
 
-impl Line {
-    fn of(number: usize, found: &Found<'_>) -> Line {
+impl BackupLine {
+    fn of(number: usize, found: &CandidateBackup<'_>) -> BackupLine {
         let manifest = &found.manifest;
         let origin = match (manifest.restores, manifest.superseded_until, manifest.rival_cut) {
             (0, _, 0) => "the original cluster".to_owned(),
@@ -34,11 +34,11 @@ impl Line {
                 utc_minute(Time(from))
             ),
         };
-        Line { number, place: found.place.name.clone(), cut: found.cut(), origin }
+        BackupLine { number, place: found.place.name.clone(), cut: found.cut(), origin }
     }
 
-    pub(crate) fn summary(lines: &[Line]) -> String {
-        let lines = lines.iter().map(Line::to_string).collect::<Vec<_>>();
+    pub(crate) fn summary(lines: &[BackupLine]) -> String {
+        let lines = lines.iter().map(BackupLine::to_string).collect::<Vec<_>>();
         format!(
             "several lines of backups compete, and each may have changes that the others lack: {}",
             lines.join("; ")
@@ -46,7 +46,7 @@ impl Line {
     }
 }
 
-impl fmt::Display for Line {
+impl fmt::Display for BackupLine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
@@ -61,8 +61,11 @@ impl fmt::Display for Line {
 
 /// Returns the backups of the line with the given `number`, or of the only line if there is just one. Both
 /// `left` and the result are sorted best first.
-pub(super) fn choose<'a>(mut left: Vec<&'a Found<'a>>, number: Option<usize>) -> Result<Vec<&'a Found<'a>>> {
-    let mut lines: Vec<Vec<&Found<'_>>> = Vec::new();
+pub(super) fn choose<'a>(
+    mut left: Vec<&'a CandidateBackup<'a>>,
+    number: Option<usize>,
+) -> Result<Vec<&'a CandidateBackup<'a>>> {
+    let mut lines: Vec<Vec<&CandidateBackup<'_>>> = Vec::new();
     while let Some(&best) = left.first() {
         let (others, own) = left.into_iter().partition(|other| competes(&best.manifest, &other.manifest));
         lines.push(own);
@@ -73,7 +76,7 @@ pub(super) fn choose<'a>(mut left: Vec<&'a Found<'a>>, number: Option<usize>) ->
         Some(_) => Err(Error::NoSuchLine(lines.len())),
         None if lines.len() <= 1 => Ok(lines.pop().unwrap_or_default()),
         None => Err(Error::SeveralLines(
-            (1..).zip(&lines).map(|(number, line)| Line::of(number, line[0])).collect(),
+            (1..).zip(&lines).map(|(number, line)| BackupLine::of(number, line[0])).collect(),
         )),
     }
 }

@@ -20,7 +20,7 @@ const GREETINGS_IN_FLIGHT: usize = 64;
 const GREETINGS_MAX: usize = 10;
 const CONNECT_MAX: Duration = Duration::from_secs(3);
 /// A greeting that fails after at least this long is considered to have timed out, not to have been rejected.
-const SILENT: Duration = Duration::from_millis(900);
+const TIMED_OUT_AFTER: Duration = Duration::from_millis(900);
 
 /// The ids of the clusters that a restore would replace, and the addresses of their hosts.
 #[derive(Debug)]
@@ -33,7 +33,7 @@ pub(super) struct OldHosts {
 
 impl OldHosts {
     /// Fails if one of the old clusters responds, or if a cluster responds that could be one of them.
-    pub async fn check_gone(&self) -> Result {
+    pub async fn check_not_running(&self) -> Result {
         let checks = stream::iter(&self.addresses).map(|address| self.check(address));
         checks.buffered(GREETINGS_IN_FLIGHT).try_collect().await
     }
@@ -64,7 +64,7 @@ async fn cluster_at(address: &str, secret: Option<&Secret>) -> Result<Option<Clu
     for _ in 0..GREETINGS_MAX {
         let began = Instant::now();
         match greet(address, channel.clone()).await {
-            Err(_) if began.elapsed() >= SILENT => {}
+            Err(_) if began.elapsed() >= TIMED_OUT_AFTER => {}
             greeted => return Ok(ClusterId::from_bytes(&greeted?.cluster_id)),
         }
     }

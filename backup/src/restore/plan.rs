@@ -7,11 +7,11 @@ use eggs_proto::text::utc_minute;
 use eggs_proto::{BlockServiceId, ClusterId, Time};
 use eggs_shuckle_core::restored::{Contents, Disk};
 
-use super::unreadable::Unreadable;
+use super::unreadable::UnreadableFiles;
 
 #[derive(Debug, Clone)]
 #[non_exhaustive]
-pub struct Plan {
+pub struct RestorePlan {
     /// The data directory, as an absolute path.
     pub data: PathBuf,
     /// Name of the disk or bucket that stores the chosen backup.
@@ -37,13 +37,13 @@ pub struct Plan {
     /// The old cluster's disks and buckets that were not given to the restore, excluding any that the cluster
     /// had already written off.
     pub missing: Vec<Disk>,
-    pub unreadable: Unreadable,
+    pub unreadable: UnreadableFiles,
     /// The file that contains the old cluster's secret. If `None`, the new cluster gets a new secret.
     pub secret: Option<PathBuf>,
     /// The remaining stores of the old cluster. Each is moved into a sibling folder whose name is in `aside`.
     pub old_stores: Vec<PathBuf>,
     pub aside: String,
-    pub notes: Vec<Note>,
+    pub notes: Vec<RestoreNote>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -58,9 +58,9 @@ pub struct GivenDisk {
 /// A warning for the user that does not stop the restore. Each note displays as one line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Note {
+pub enum RestoreNote {
     /// A given folder was skipped because it is empty or its disk is dead.
-    PassedOver { name: String, why: String },
+    Skipped { name: String, why: String },
     /// A backup cannot be used. `cut` is `None` if its manifest cannot be read.
     Unusable { place: String, cut: Option<Time>, why: String },
     /// The data directory contains a disk that was not given to the restore.
@@ -72,10 +72,10 @@ pub enum Note {
     OtherSecret(PathBuf),
 }
 
-impl Note {
+impl RestoreNote {
     /// Returns one line with the first note and the number of remaining notes, or `None` if there are no
     /// notes.
-    pub(super) fn summary(notes: &[Note]) -> Option<String> {
+    pub(super) fn summary(notes: &[RestoreNote]) -> Option<String> {
         let (first, others) = notes.split_first()?;
         Some(match others.len() {
             0 => first.to_string(),
@@ -84,20 +84,20 @@ impl Note {
     }
 }
 
-impl fmt::Display for Note {
+impl fmt::Display for RestoreNote {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Note::PassedOver { name, why } => write!(f, "{name} is passed over: {why}"),
-            Note::Unusable { place, cut: Some(cut), why } => {
+            RestoreNote::Skipped { name, why } => write!(f, "{name} is passed over: {why}"),
+            RestoreNote::Unusable { place, cut: Some(cut), why } => {
                 write!(f, "{place}, as of {}: {why}", utc_minute(*cut))
             }
-            Note::Unusable { place, cut: None, why } => write!(f, "{place}: {why}"),
-            Note::NotGiven(path) => write!(f, "{} is a disk, too, and was not given", path.display()),
-            Note::TakenOver(name) => write!(
+            RestoreNote::Unusable { place, cut: None, why } => write!(f, "{place}: {why}"),
+            RestoreNote::NotGiven(path) => write!(f, "{} is a disk, too, and was not given", path.display()),
+            RestoreNote::TakenOver(name) => write!(
                 f,
                 "another restore has taken over {name} since this backup. If its cluster has run, that one's changes are lost"
             ),
-            Note::OtherSecret(path) => write!(
+            RestoreNote::OtherSecret(path) => write!(
                 f,
                 "{} differs from the secret that was named, and is moved aside. If it is the old cluster's, leave out --secret-file",
                 path.display()

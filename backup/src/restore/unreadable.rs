@@ -20,14 +20,14 @@ const FILES_MAX: usize = 4 << 20;
 
 /// The number of live files with contents that are on none of the given disks and buckets.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Unreadable {
+pub struct UnreadableFiles {
     pub files: u64,
     /// Whether `files` is only a lower bound, because there were too many unreadable files to count.
     pub may_be_more: bool,
 }
 
 #[derive(Debug)]
-pub(super) struct Census {
+pub(super) struct UnreadableCounter {
     pub folder: Arc<WorkFolder>,
     /// Ids of the disks and buckets that were given to the restore.
     pub given: BTreeSet<u64>,
@@ -36,47 +36,47 @@ pub(super) struct Census {
 /// The lists of files that are written for each shard. Each record holds a file id. A record in `Borrowers`
 /// also holds the id of the lender (the file whose contents are shared).
 #[derive(Debug, Clone, Copy)]
-enum List {
+enum FileListKind {
     Lacking,
     Borrowers,
     Living,
 }
 
-impl Census {
+impl UnreadableCounter {
     pub fn note_shard(&self, shard: ShardId, view: &dyn Table) -> Result {
-        let mut lacking = RecordWriter::create(self.path(List::Lacking, shard))?;
+        let mut lacking = RecordWriter::create(self.path(FileListKind::Lacking, shard))?;
         inventory::spans(view, |file, _, span| match &span.blocks {
             Some(blocks) if !self.is_readable(blocks) => lacking.push(&[file.0], &[]),
             _ => Ok(()),
         })?;
-        let mut borrowers = RecordWriter::create(self.path(List::Borrowers, shard))?;
+        let mut borrowers = RecordWriter::create(self.path(FileListKind::Borrowers, shard))?;
         inventory::borrowers(view, |file, lender| borrowers.push(&[file.0, lender.0], &[]))?;
-        let mut living = RecordWriter::create(self.path(List::Living, shard))?;
+        let mut living = RecordWriter::create(self.path(FileListKind::Living, shard))?;
         inventory::living_files(view, |file| living.push(&[file.0], &[]))?;
         [lacking, borrowers, living].into_iter().try_for_each(RecordWriter::finish)
     }
 
     /// Counts the unreadable files. Call this after `note_shard` has run for every shard. A file also counts
     /// as unreadable if any span of one of its lenders is missing.
-    pub fn count(&self) -> Result<Unreadable> {
+    pub fn count(&self) -> Result<UnreadableFiles> {
         let mut lacking = BTreeSet::new();
         let add = |lacking: &mut BTreeSet<u64>, file| lacking.len() < FILES_MAX && lacking.insert(file);
-        self.read(List::Lacking, |[file]| _ = add(&mut lacking, file))?;
+        self.read(FileListKind::Lacking, |[file]| _ = add(&mut lacking, file))?;
         if lacking.is_empty() {
-            return Ok(Unreadable::default());
+            return Ok(UnreadableFiles::default());
         }
         // Each pass follows the chains of lenders one step further. The chains are short, so few passes are
         // needed.
         let mut has_grown = true;
         while std::mem::take(&mut has_grown) {
-            self.read(List::Borrowers, |[file, lender]| {
+            self.read(FileListKind::Borrowers, |[file, lender]| {
                 has_grown |= lacking.contains(&lender) && add(&mut lacking, file);
             })?;
         }
-        let mut unreadable = Unreadable { files: 0, may_be_more: lacking.len() == FILES_MAX };
+        let mut unreadable = UnreadableFiles { files: 0, may_be_more: lacking.len() == FILES_MAX };
         // Remove each id as it is counted, because a file that is being moved has two names and must count
         // only once.
-        self.read(List::Living, |[file]| unreadable.files += u64::from(lacking.remove(&file)))?;
+        self.read(FileListKind::Living, |[file]| unreadable.files += u64::from(lacking.remove(&file)))?;
         Ok(unreadable)
     }
 
@@ -86,7 +86,7 @@ impl Census {
             || blocks.copy.as_deref().is_some_and(|copy| self.is_readable(copy))
     }
 
-    fn read<const N: usize>(&self, list: List, mut each: impl FnMut([u64; N])) -> Result {
+    fn read<const N: usize>(&self, list: FileListKind, mut each: impl FnMut([u64; N])) -> Result {
         for shard in ShardId::all() {
             let mut records = RecordReader::open(self.path(list, shard))?;
             while let Some((record, _)) = records.read()? {
@@ -96,7 +96,7 @@ impl Census {
         Ok(())
     }
 
-    fn path(&self, list: List, shard: ShardId) -> PathBuf {
+    fn path(&self, list: FileListKind, shard: ShardId) -> PathBuf {
         self.folder.path().join(format!("{shard}.{list:?}"))
     }
 }

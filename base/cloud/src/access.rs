@@ -8,7 +8,7 @@ use crate::{Provider, Result, Settings};
 
 /// The endpoint and credentials for a provider. This type deliberately does not implement `Debug`, so that
 /// the credentials cannot be logged.
-pub(crate) struct Access {
+pub(crate) struct CloudAccess {
     /// The access key id, or the account name for Azure.
     pub id: Option<String>,
     pub key: Option<String>,
@@ -22,7 +22,7 @@ pub(crate) struct Access {
 
 /// Names of a provider's environment variables. If a setting has several names, the first variable that is
 /// set is used.
-pub(crate) struct Variables {
+pub(crate) struct ProviderVariables {
     pub id: &'static str,
     pub key: &'static str,
     token: &'static [&'static str],
@@ -30,24 +30,24 @@ pub(crate) struct Variables {
     region: &'static [&'static str],
 }
 
-impl Variables {
-    pub fn of(provider: Provider) -> Variables {
+impl ProviderVariables {
+    pub fn of(provider: Provider) -> ProviderVariables {
         match provider {
-            Provider::S3 => Variables {
+            Provider::S3 => ProviderVariables {
                 id: "AWS_ACCESS_KEY_ID",
                 key: "AWS_SECRET_ACCESS_KEY",
                 token: &["AWS_SESSION_TOKEN"],
                 url: &["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"],
                 region: &["AWS_REGION", "AWS_DEFAULT_REGION"],
             },
-            Provider::Azure => Variables {
+            Provider::Azure => ProviderVariables {
                 id: "AZURE_STORAGE_ACCOUNT",
                 key: "AZURE_STORAGE_KEY",
                 token: &[],
                 url: &["AZURE_STORAGE_ENDPOINT"],
                 region: &[],
             },
-            Provider::Google => Variables {
+            Provider::Google => ProviderVariables {
                 id: "GCP_ACCESS_KEY_ID",
                 key: "GCP_SECRET_ACCESS_KEY",
                 token: &[],
@@ -58,14 +58,18 @@ impl Variables {
     }
 }
 
-impl Access {
-    pub fn find(provider: Provider, settings: &Settings, environment: Environment<'_>) -> Result<Access> {
+impl CloudAccess {
+    pub fn find(
+        provider: Provider,
+        settings: &Settings,
+        environment: Environment<'_>,
+    ) -> Result<CloudAccess> {
         let environment = &|name: &str| environment(name).filter(|value| !value.is_empty());
-        let get = |names: &[&str], check: Check| {
+        let get = |names: &[&str], check: SettingValidator| {
             names.iter().find_map(|name| Some(check(name, environment(name)?))).transpose()
         };
-        let names = Variables::of(provider);
-        let mut access = Access {
+        let names = ProviderVariables::of(provider);
+        let mut access = CloudAccess {
             id: get(&[names.id], word)?,
             key: get(&[names.key], word)?,
             token: get(names.token, word)?,
@@ -114,7 +118,7 @@ impl Access {
             None if needs_keys && self.url.is_none() => Profile::default_config(environment),
             None => Profile::default(),
         };
-        let get = |setting: &str, check: Check| {
+        let get = |setting: &str, check: SettingValidator| {
             let name = format!("{setting} of the profile '{}'", profile.name());
             profile.get(setting).map(|value| check(&name, value)).transpose()
         };
@@ -139,7 +143,7 @@ impl Access {
 }
 
 /// A function that validates a setting, given its name and value. Its errors never quote the value.
-type Check = fn(&str, String) -> Result<String>;
+type SettingValidator = fn(&str, String) -> Result<String>;
 
 fn word(name: &str, value: String) -> Result<String> {
     if value.bytes().all(|byte| byte.is_ascii_graphic()) {
@@ -183,8 +187,8 @@ mod tests {
         };
         let mistyped =
             |name: &str| environment(name).or((name == "AWS_PROFILE").then(|| "defualt".to_owned()));
-        assert!(Access::find(Provider::S3, &Settings::default(), &mistyped).is_err());
-        let access = Access::find(Provider::S3, &Settings::default(), &environment).unwrap();
+        assert!(CloudAccess::find(Provider::S3, &Settings::default(), &mistyped).is_err());
+        let access = CloudAccess::find(Provider::S3, &Settings::default(), &environment).unwrap();
         assert_eq!(
             [access.url, access.region, access.id].map(Option::unwrap),
             ["http://private", "lab", "exported"]

@@ -146,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_have_one_form() {
+    fn addresses_are_normalized_and_invalid_ones_rejected() {
         for (typed, shown, name) in
             [("s3://b", "s3://b", "b"), ("az://b/", "az://b", "b"), ("gs://b/x/y z/", "gs://b/x/y z", "y z")]
         {

@@ -13,10 +13,10 @@ use futures_util::stream::{BoxStream, StreamExt as _, TryStreamExt as _};
 use object_store::{GetOptions, GetResult, ObjectStoreExt as _, PutMode, PutOptions, PutPayload};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::description::{Described, Description};
-use crate::raw::{self, Amend};
-use crate::settings::{FIRST_PAUSE, PAUSE_MAX, Store};
-use crate::window::Window;
+use crate::description::{Description, ObjectDescription};
+use crate::raw::{self, RequestAmendment};
+use crate::settings::{FIRST_PAUSE, ListableObjectStore, PAUSE_MAX};
+use crate::window::UploadWindow;
 use crate::{Address, Error, ErrorKind, Result, Settings};
 
 /// User-defined metadata of an object. The names are lower-case identifiers.
@@ -26,12 +26,12 @@ pub type Metadata = BTreeMap<String, String>;
 /// connections.
 #[derive(Clone)]
 pub struct Bucket {
-    pub(crate) store: Arc<dyn Store>,
+    pub(crate) store: Arc<dyn ListableObjectStore>,
     pub(crate) address: Arc<Address>,
     timeout: Duration,
     /// Whether a request is aborted soon after `timeout`, even if it is still transferring data.
     has_deadline: bool,
-    window: Option<Arc<Window>>,
+    window: Option<Arc<UploadWindow>>,
     /// Whether the server is known to enforce conditional puts, because it has rejected one. Some servers
     /// ignore the condition, and others fail requests that have it.
     has_conditions: Arc<AtomicBool>,
@@ -86,12 +86,12 @@ impl Bucket {
     pub fn paced(&self) -> Bucket {
         // Size the window so that all uploads in it complete within a quarter of the idle timeout that aborts
         // an attempt.
-        Bucket { window: Some(Arc::new(Window::new(self.timeout / 8))), ..self.clone() }
+        Bucket { window: Some(Arc::new(UploadWindow::new(self.timeout / 8))), ..self.clone() }
     }
 
     /// Runs an upload of `bytes`. If uploads are paced, first waits until the network link has capacity for
     /// it.
-    pub(crate) async fn when_room<E>(
+    pub(crate) async fn send_paced<E>(
         &self,
         bytes: u64,
         upload: BoxFuture<'_, Result<(), E>>,
@@ -228,7 +228,7 @@ impl Bucket {
                 sent => Ok(sent.map(drop)?),
             }
         });
-        self.when_room(payload.content_length() as u64, Box::pin(upload)).await
+        self.send_paced(payload.content_length() as u64, Box::pin(upload)).await
     }
 
     /// Deletes an object. Succeeds if the object does not exist.
@@ -238,7 +238,7 @@ impl Bucket {
             let deleted = if raw::is_in_hex(&path) {
                 // Send the request directly, because for Azure `object_store` would put the path into the
                 // body of a batch request.
-                let amend = Amend { method: Some(http::Method::DELETE), ..Default::default() };
+                let amend = RequestAmendment { method: Some(http::Method::DELETE), ..Default::default() };
                 self.send_amended(&path, amend).await.map(drop)
             } else {
                 self.retrying(|| async { Ok(self.store.delete(&path).await?) }).await
@@ -296,7 +296,8 @@ fn exists() -> Error {
 }
 
 pub(crate) fn object(found: &GetResult) -> Object {
-    let Described { headers, metadata, has_tags } = found.extensions.get().cloned().unwrap_or_default();
+    let ObjectDescription { headers, metadata, has_tags } =
+        found.extensions.get().cloned().unwrap_or_default();
     let etag = etag(found.meta.e_tag.as_deref());
     Object {
         size: found.meta.size,

@@ -15,7 +15,7 @@ use object_store::client::{HttpRequest, HttpResponse};
 use object_store::{Attribute, GetOptions, GetResult, PutOptions};
 
 use crate::bucket::object;
-use crate::raw::Amend;
+use crate::raw::RequestAmendment;
 use crate::{Bucket, ErrorKind, Metadata, Object, Provider, Result};
 
 /// The object headers that `object_store` can send.
@@ -47,7 +47,7 @@ struct Expires(HeaderValue);
 /// A response extension that holds the object attributes which [`extract_description`] extracted from the
 /// headers.
 #[derive(Clone, Default)]
-pub(crate) struct Described {
+pub(crate) struct ObjectDescription {
     pub headers: BTreeMap<String, String>,
     pub metadata: Metadata,
     pub has_tags: bool,
@@ -103,8 +103,8 @@ pub(crate) fn optional_headers(request: &HttpRequest) -> Vec<http::HeaderName> {
 }
 
 /// Moves the headers that describe an object into a [`ObjectDescription`].
-pub(crate) fn set_aside(response: &mut HttpResponse) {
-    let mut described = Described::default();
+pub(crate) fn extract_description(response: &mut HttpResponse) {
+    let mut described = ObjectDescription::default();
     for header in response.headers().keys().cloned().collect::<Vec<_>>() {
         let name = header.as_str();
         let mut take = || response.headers_mut().remove(&header).as_ref().map(text).unwrap_or_default();
@@ -175,7 +175,7 @@ impl Bucket {
     pub fn tags<'a>(&'a self, path: &'a str) -> BoxFuture<'a, Result<BTreeMap<String, String>>> {
         Box::pin(async move {
             let query = if self.address.provider == Provider::Azure { "comp=tags" } else { "tagging=" };
-            Ok(tags_in(&String::from_utf8_lossy(&self.ask(Some(path), query, &[]).await?)))
+            Ok(tags_in(&String::from_utf8_lossy(&self.get_with_query(Some(path), query, &[]).await?)))
         })
     }
 
@@ -222,9 +222,10 @@ impl Bucket {
         if self.address.provider != Provider::S3 {
             return Ok(None);
         }
-        options
-            .extensions
-            .insert(Amend { headers: vec![("x-amz-checksum-mode", "ENABLED")], ..Default::default() });
+        options.extensions.insert(RequestAmendment {
+            headers: vec![("x-amz-checksum-mode", "ENABLED")],
+            ..Default::default()
+        });
         match self.retrying(|| self.get(path, options.clone())).await {
             Err(error) if error.kind() == ErrorKind::Away => Err(error),
             found => Ok(found.ok()),
@@ -237,7 +238,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_value_passes_through_a_header() {
+    fn metadata_values_round_trip_through_headers() {
         for value in ["", "a b", " a", "a  b", "é\r\n", "=?UTF-8?B?YQ==?="] {
             let sent = encode(value);
             assert_eq!(HeaderValue::from_str(&sent).unwrap().to_str().unwrap().trim(), sent);

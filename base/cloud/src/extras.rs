@@ -8,7 +8,7 @@ use futures_util::future::{BoxFuture, join_all};
 use crate::{Bucket, Provider};
 
 /// Timeout for each query. It is short because copying a bucket does not depend on the results.
-const ASKED_FOR: Duration = Duration::from_secs(5);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The bucket settings to check. Each entry has the query, a string that the response contains if the setting
 /// is present, and the setting's human-readable name.
@@ -33,12 +33,15 @@ impl Bucket {
                 return Vec::new();
             }
             let asked = SETTINGS.map(|(query, mark, name)| async move {
-                let answer = tokio::time::timeout(ASKED_FOR, self.ask(None, query, &[])).await.ok()?.ok()?;
+                let answer = tokio::time::timeout(QUERY_TIMEOUT, self.get_with_query(None, query, &[]))
+                    .await
+                    .ok()?
+                    .ok()?;
                 String::from_utf8_lossy(&answer).contains(mark).then_some(name)
             });
             let mut found = join_all(asked).await.into_iter().flatten().collect::<Vec<_>>();
             if found.contains(&VERSIONING) {
-                match tokio::time::timeout(ASKED_FOR, self.has_old_version(&self.address.key(""))).await {
+                match tokio::time::timeout(QUERY_TIMEOUT, self.has_old_version(&self.address.key(""))).await {
                     Ok(Ok(false)) => {}
                     Ok(Ok(true)) => found.insert(0, "old versions"),
                     _ => found.insert(0, "any old versions"),

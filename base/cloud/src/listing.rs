@@ -64,7 +64,7 @@ impl Bucket {
             let directories = listed.result.common_prefixes.iter().filter_map(name);
             let directories = directories.map(|name| name.strip_suffix('/').unwrap_or(&name).to_owned());
             let next = listed.page_token.filter(|token| !token.is_empty());
-            let objects_hide_directories = listed.result.extensions.get::<OfMinio>().is_some();
+            let objects_hide_directories = listed.result.extensions.get::<FromMinio>().is_some();
             Ok(Page {
                 objects: objects.collect(),
                 directories: directories.collect(),
@@ -92,11 +92,11 @@ fn with_keys_in_hex(xml: &str) -> String {
 
 /// Response extension that marks a response as coming from MinIO.
 #[derive(Clone)]
-struct OfMinio;
+struct FromMinio;
 
 /// Returns whether a response comes from MinIO. A proxy may replace the `server` header, but keeps the host
 /// id, which MinIO writes as 64 hexadecimal digits.
-fn is_of_minio(headers: &http::HeaderMap) -> bool {
+fn is_from_minio(headers: &http::HeaderMap) -> bool {
     let header = |name: &str| headers.get(name).map_or(&[][..], http::HeaderValue::as_bytes);
     header("server").starts_with(b"MinIO")
         || HEXLOWER.decode(header("x-amz-id-2")).is_ok_and(|id| id.len() == 32)
@@ -109,8 +109,8 @@ pub(crate) fn is_listing(request: &HttpRequest) -> bool {
 
 pub(crate) async fn with_any_keys(listing: HttpResponse) -> Result<HttpResponse, HttpError> {
     let (mut head, body) = listing.into_parts();
-    if is_of_minio(&head.headers) {
-        head.extensions.insert(OfMinio);
+    if is_from_minio(&head.headers) {
+        head.extensions.insert(FromMinio);
     }
     let xml = body.bytes().await?;
     Ok(HttpResponse::from_parts(head, with_keys_in_hex(&String::from_utf8_lossy(&xml)).into()))

@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_from_elsewhere_are_refused() {
+    fn indirect_credentials_are_rejected() {
         for (name, is_usable) in [("my work", true), ("role", false), ("sso", false)] {
             assert_eq!(Profile::parse(name, CONFIG, "").check_has_own_keys().is_ok(), is_usable, "{name}");
         }

@@ -24,13 +24,13 @@ const MARK: &str = "~hex~";
 
 /// Request extension that tells the transport how to modify the request.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Amend {
+pub(crate) struct RequestAmendment {
     pub method: Option<Method>,
     pub query: Option<String>,
     pub headers: Vec<(&'static str, &'static str)>,
 }
 
-impl Amend {
+impl RequestAmendment {
     pub fn asks_for_object(&self) -> bool {
         self.method.is_none() && self.query.is_none()
     }
@@ -65,7 +65,7 @@ fn with_real_key(url_path: &str) -> Option<String> {
 /// Returns true if the request has changed, and must be signed again.
 pub(crate) fn amend(request: &mut HttpRequest) -> http::Result<bool> {
     let path = with_real_key(request.uri().path());
-    let amend = request.extensions().get::<Amend>().cloned();
+    let amend = request.extensions().get::<RequestAmendment>().cloned();
     if path.is_none() && amend.is_none() {
         return Ok(false);
     }
@@ -100,19 +100,19 @@ pub(crate) async fn as_object(response: HttpResponse) -> Result<HttpResponse, Ht
 type Credentials<T> = Weak<dyn CredentialProvider<Credential = T>>;
 
 #[derive(Debug)]
-pub(crate) enum Signer {
+pub(crate) enum CloudRequestSigner {
     S3 { credentials: Credentials<AwsCredential>, region: String },
     Azure { credentials: Credentials<AzureCredential>, account: String },
 }
 
-impl Signer {
+impl CloudRequestSigner {
     /// Replaces the signature of a request, if it has one.
     pub async fn sign_again(&self, request: &mut HttpRequest) -> object_store::Result<()> {
         if request.headers_mut().remove(AUTHORIZATION).is_none() {
             return Ok(());
         }
         match self {
-            Signer::S3 { credentials, region } => {
+            CloudRequestSigner::S3 { credentials, region } => {
                 let Some(credentials) = credentials.upgrade() else { return Ok(()) };
                 let credential = credentials.get_credential().await?;
                 let digest = request.headers().get("x-amz-content-sha256");
@@ -121,7 +121,7 @@ impl Signer {
                     .with_sign_payload(digest.is_some())
                     .try_authorize(request, digest.as_deref())
             }
-            Signer::Azure { credentials, account } => {
+            CloudRequestSigner::Azure { credentials, account } => {
                 let Some(credentials) = credentials.upgrade() else { return Ok(()) };
                 let credential = credentials.get_credential().await?;
                 AzureAuthorizer::new(&credential, account).try_authorize(request)
@@ -133,18 +133,19 @@ impl Signer {
 impl Bucket {
     /// Sends a GET request with an already encoded query, and returns the response body. If `path` is `None`,
     /// the request goes to the bucket itself.
-    pub(crate) async fn ask(
+    pub(crate) async fn get_with_query(
         &self,
         path: Option<&str>,
         query: &str,
         headers: &[(&'static str, &'static str)],
     ) -> Result<Bytes> {
         let path = path.map_or_else(|| Ok(path_of("")), |path| self.address.path(path))?;
-        let amend = Amend { method: None, query: Some(query.to_owned()), headers: headers.to_vec() };
+        let amend =
+            RequestAmendment { method: None, query: Some(query.to_owned()), headers: headers.to_vec() };
         self.send_amended(&path, amend).await
     }
 
-    pub(crate) async fn send_amended(&self, path: &Path, amend: Amend) -> Result<Bytes> {
+    pub(crate) async fn send_amended(&self, path: &Path, amend: RequestAmendment) -> Result<Bytes> {
         let mut options = GetOptions::default();
         options.extensions.insert(amend);
         self.retrying(|| async { Ok(self.store.get_opts(path, options.clone()).await?.bytes().await?) }).await
@@ -156,7 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_key_reaches_its_url() {
+    fn any_key_is_encoded_correctly_in_the_url() {
         for (key, url) in [
             ("a/b", None),
             ("", Some("/bucket")),

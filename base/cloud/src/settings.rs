@@ -13,8 +13,8 @@ use object_store::azure::MicrosoftAzureBuilder;
 use object_store::list::PaginatedListStore;
 use object_store::{BackoffConfig, ClientOptions, ObjectStore, RetryConfig};
 
-use crate::access::{Access, Variables};
-use crate::raw::Signer;
+use crate::access::{CloudAccess, ProviderVariables};
+use crate::raw::CloudRequestSigner;
 use crate::transport::Connector;
 use crate::{Address, Error, ErrorKind, Provider, Result};
 
@@ -56,8 +56,8 @@ impl Default for Settings {
     }
 }
 
-pub(crate) trait Store: ObjectStore + PaginatedListStore {}
-impl<T: ObjectStore + PaginatedListStore> Store for T {}
+pub(crate) trait ListableObjectStore: ObjectStore + PaginatedListStore {}
+impl<T: ObjectStore + PaginatedListStore> ListableObjectStore for T {}
 
 pub(crate) type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
 
@@ -70,14 +70,18 @@ impl Settings {
     }
 
     /// Builds the client for the bucket at `address`, without sending any request.
-    pub(crate) fn store(&self, address: &Address, environment: Environment<'_>) -> Result<Arc<dyn Store>> {
+    pub(crate) fn store(
+        &self,
+        address: &Address,
+        environment: Environment<'_>,
+    ) -> Result<Arc<dyn ListableObjectStore>> {
         install_tls();
-        let mut access = Access::find(address.provider, self, environment)?;
+        let mut access = CloudAccess::find(address.provider, self, environment)?;
         // Loading the system's certificates takes time, and fails where there are none.
         let issuers =
             if access.is_http() && !access.uses_identity { Some(Vec::new()) } else { access.issuers.take() };
         let connector = Connector { timeout: self.timeout, issuers, signer: Arc::default() };
-        let names = Variables::of(address.provider);
+        let names = ProviderVariables::of(address.provider);
         let built = match address.provider {
             Provider::Azure if access.id.is_none() => {
                 return Err(unusable(format!("{} is not set", names.id)));
@@ -102,9 +106,9 @@ impl Settings {
     fn azure(
         &self,
         address: &Address,
-        access: Access,
+        access: CloudAccess,
         connector: &Connector,
-    ) -> object_store::Result<Arc<dyn Store>> {
+    ) -> object_store::Result<Arc<dyn ListableObjectStore>> {
         let mut azure = if access.uses_identity {
             MicrosoftAzureBuilder::from_env()
         } else {
@@ -121,18 +125,19 @@ impl Settings {
             .with_retry(self.retry())
             .with_http_connector(connector.clone())
             .build()?;
-        connector
-            .signer
-            .get_or_init(|| Signer::Azure { credentials: Arc::downgrade(store.credentials()), account });
+        connector.signer.get_or_init(|| CloudRequestSigner::Azure {
+            credentials: Arc::downgrade(store.credentials()),
+            account,
+        });
         Ok(Arc::new(store))
     }
 
     fn s3(
         &self,
         address: &Address,
-        access: Access,
+        access: CloudAccess,
         connector: &Connector,
-    ) -> object_store::Result<Arc<dyn Store>> {
+    ) -> object_store::Result<Arc<dyn ListableObjectStore>> {
         let mut s3 = if access.uses_identity { AmazonS3Builder::from_env() } else { AmazonS3Builder::new() };
         s3 = s3.with_client_options(ClientOptions::new().with_allow_http(access.is_http()));
         if let Some((id, key)) = access.id.zip(access.key) {
@@ -154,9 +159,10 @@ impl Settings {
             .with_retry(self.retry())
             .with_http_connector(connector.clone())
             .build()?;
-        connector
-            .signer
-            .get_or_init(|| Signer::S3 { credentials: Arc::downgrade(store.credentials()), region });
+        connector.signer.get_or_init(|| CloudRequestSigner::S3 {
+            credentials: Arc::downgrade(store.credentials()),
+            region,
+        });
         Ok(Arc::new(store))
     }
 }
@@ -184,7 +190,7 @@ mod tests {
 
     /// Without both keys no client is built, so no request can be sent to a metadata address.
     #[test]
-    fn without_both_keys_there_is_no_client() {
+    fn client_requires_both_keys() {
         assert!(refusal("s3://b", &[]).contains("AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"));
         assert!(
             refusal("s3://b", &[("AWS_ACCESS_KEY_ID", "id"), ("AWS_SECRET_ACCESS_KEY", "")])
@@ -198,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn a_timeout_has_limits() {
+    fn out_of_range_timeout_is_rejected() {
         assert_eq!(
             ["3600000ms", "1 minute 30 seconds"].map(timeout),
             [3600, 90].map(|seconds| Ok(Duration::from_secs(seconds)))
@@ -209,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_settings_are_not_quoted() {
+    fn errors_do_not_quote_invalid_settings() {
         let keys = [("AWS_ACCESS_KEY_ID", "id"), ("AWS_SECRET_ACCESS_KEY", "k")];
         for said in [
             refusal("s3://b", &[keys[0], ("AWS_SECRET_ACCESS_KEY", "hidden\r")]),

@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_rustls::rustls;
 
 use crate::error::{causes, root_cause};
-use crate::raw::{self, Amend, Signer};
+use crate::raw::{self, CloudRequestSigner, RequestAmendment};
 use crate::settings::PAUSE_MAX;
 use crate::{Error, ErrorKind, description, listing};
 
@@ -43,7 +43,7 @@ pub(crate) struct Connector {
     /// The only certificate authorities to trust, or `None` to trust the system's.
     pub issuers: Option<Vec<reqwest::Certificate>>,
     /// Signs amended requests. Set once `object_store` has chosen its credentials.
-    pub signer: Arc<OnceLock<Signer>>,
+    pub signer: Arc<OnceLock<CloudRequestSigner>>,
 }
 
 impl HttpConnector for Connector {
@@ -62,7 +62,7 @@ impl HttpConnector for Connector {
         let client = builder
             .build()
             .map_err(|error| object_store::Error::Generic { store: "HTTP", source: error.into() })?;
-        Ok(HttpClient::new(Transport {
+        Ok(HttpClient::new(CloudTransport {
             client,
             timeout: self.timeout,
             signer: Arc::clone(&self.signer),
@@ -73,10 +73,10 @@ impl HttpConnector for Connector {
 }
 
 #[derive(Debug)]
-struct Transport {
+struct CloudTransport {
     client: reqwest::Client,
     timeout: Duration,
-    signer: Arc<OnceLock<Signer>>,
+    signer: Arc<OnceLock<CloudRequestSigner>>,
     /// Whether the server has accepted a PUT only after a `Content-MD5` header was added.
     needs_digests: AtomicBool,
     /// Number of consecutive objects that the server accepted only without their optional headers.
@@ -87,7 +87,7 @@ struct Transport {
 type LastSent = Arc<Mutex<Instant>>;
 
 #[async_trait::async_trait]
-impl HttpService for Transport {
+impl HttpService for CloudTransport {
     async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let is_listing = listing::is_listing(&request);
         if raw::amend(&mut request).map_err(invalid)? {
@@ -95,7 +95,7 @@ impl HttpService for Transport {
         }
         description::add_expires(&mut request);
         let mut response = self.exchange_with_optional(&mut request).await?;
-        if is_unpacked(&request, &response) {
+        if is_decompressed(&request, &response) {
             request.headers_mut().insert(ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
             response = self.exchange(&mut request).await?;
         }
@@ -106,17 +106,17 @@ impl HttpService for Transport {
             return listing::with_any_keys(response).await;
         }
         if matches!(*request.method(), Method::GET | Method::HEAD) {
-            description::set_aside(&mut response);
+            description::extract_description(&mut response);
         }
-        if request.extensions().get::<Amend>().is_some_and(|amend| !amend.asks_for_object()) {
+        if request.extensions().get::<RequestAmendment>().is_some_and(|amend| !amend.asks_for_object()) {
             return raw::as_object(response).await;
         }
         Ok(response)
     }
 }
 
-impl Transport {
-    fn silence_max(&self) -> Duration {
+impl CloudTransport {
+    fn idle_timeout(&self) -> Duration {
         self.timeout / 2
     }
 
@@ -173,7 +173,7 @@ impl Transport {
         let began = Instant::now();
         let last_sent = Arc::new(Mutex::new(began));
         let mut outcome = self.attempt(request, &last_sent).await;
-        let was_slow = *last_sent.lock() - began > self.silence_max() / 2;
+        let was_slow = *last_sent.lock() - began > self.idle_timeout() / 2;
         let deadline = Instant::now() + self.timeout;
         while was_slow && is_temporary_failure(&outcome) && Instant::now() < deadline {
             sleep(PAUSE_MAX).await;
@@ -188,15 +188,15 @@ impl Transport {
         *last_sent.lock() = Instant::now();
         let request = request.clone().map(|body| watched(body, Arc::clone(last_sent)));
         let mut answer = Box::pin(self.client.execute(request.try_into().map_err(broken)?));
-        let deadline = || *last_sent.lock() + self.silence_max();
+        let deadline = || *last_sent.lock() + self.idle_timeout();
         loop {
             match timeout_at(deadline(), &mut answer).await {
                 Ok(answer) => {
                     let response = http::Response::from(answer.map_err(broken)?);
-                    return Ok(response.map(|body| until_silent(body, self.silence_max())));
+                    return Ok(response.map(|body| with_idle_timeout(body, self.idle_timeout())));
                 }
                 Err(_) if deadline() > Instant::now() => {}
-                Err(_) => return Err(silent(self.silence_max())),
+                Err(_) => return Err(idle_timeout_error(self.idle_timeout())),
             }
         }
     }
@@ -220,7 +220,7 @@ fn is_temporary_failure(outcome: &Result<HttpResponse, HttpError>) -> bool {
 /// unless the request accepts gzip, and the response then has neither range nor length. Requests do not
 /// accept gzip from the start, because other servers would then compress objects that they store
 /// uncompressed.
-fn is_unpacked(request: &HttpRequest, response: &HttpResponse) -> bool {
+fn is_decompressed(request: &HttpRequest, response: &HttpResponse) -> bool {
     let lacks_length = request.method() == Method::HEAD && !response.headers().contains_key(CONTENT_LENGTH);
     response.status() == StatusCode::OK && (lacks_length || request.headers().contains_key(RANGE))
 }
@@ -239,22 +239,26 @@ fn watched(body: HttpRequestBody, last_sent: LastSent) -> reqwest::Body {
     reqwest::Body::wrap_stream(pieces.inspect(move |_| *last_sent.lock() = Instant::now()))
 }
 
-fn until_silent(body: reqwest::Body, silence_max: Duration) -> HttpResponseBody {
+fn with_idle_timeout(body: reqwest::Body, idle_timeout: Duration) -> HttpResponseBody {
     HttpResponseBody::new(StreamBody::new(stream::try_unfold(body, move |mut body| async move {
-        let frame = timeout(silence_max, body.frame()).await.map_err(|_| silent(silence_max))?;
+        let frame =
+            timeout(idle_timeout, body.frame()).await.map_err(|_| idle_timeout_error(idle_timeout))?;
         Ok(frame.transpose().map_err(broken)?.map(|frame| (frame, body)))
     })))
 }
 
 /// Builds an error for an unavailable server. `object_store` retries every request that fails with this
 /// `HttpErrorKind`.
-fn away(why: &str) -> HttpError {
+fn unavailable_error(why: &str) -> HttpError {
     let error = Error::new(ErrorKind::Away, format!("no answer from the server: {why}"));
     HttpError::new(HttpErrorKind::Request, error)
 }
 
-fn silent(time: Duration) -> HttpError {
-    away(&format!("no bytes have moved for {}, half of --cloud-timeout", humantime::format_duration(time)))
+fn idle_timeout_error(time: Duration) -> HttpError {
+    unavailable_error(&format!(
+        "no bytes have moved for {}, half of --cloud-timeout",
+        humantime::format_duration(time)
+    ))
 }
 
 fn invalid(error: impl std::error::Error + Send + Sync + 'static) -> HttpError {
@@ -266,7 +270,9 @@ fn broken(error: reqwest::Error) -> HttpError {
     if error.is_builder() {
         return invalid(error);
     }
-    let Some(why) = causes(&error).find_map(certificate_error) else { return away(&root_cause(&error)) };
+    let Some(why) = causes(&error).find_map(certificate_error) else {
+        return unavailable_error(&root_cause(&error));
+    };
     let message = match why {
         rustls::CertificateError::UnknownIssuer => "its issuer is unknown".to_owned(),
         other => other.to_string(),
@@ -314,14 +320,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_silence_ends_an_attempt_and_a_slow_upload_is_repeated() {
+    async fn attempt_times_out_only_when_idle_and_slow_upload_is_retried() {
         crate::settings::install_tls();
         let socket = TcpSocket::new_v4().unwrap();
         socket.set_recv_buffer_size(128 << 10).unwrap();
         socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
         let listener = socket.listen(2).unwrap();
         let client = reqwest::Client::builder().no_proxy().tls_certs_only([]).build().unwrap();
-        let transport = Transport {
+        let transport = CloudTransport {
             client,
             timeout: Duration::from_secs(6),
             signer: Arc::default(),

@@ -173,7 +173,7 @@ impl Upload {
         let part = multipart.put_part(self.filling.drain(..).collect::<PutPayload>());
         let bytes = std::mem::take(&mut self.filled);
         let bucket = self.bucket.clone();
-        self.sending.spawn(async move { bucket.when_room(bytes, part).await });
+        self.sending.spawn(async move { bucket.send_paced(bytes, part).await });
         Ok(())
     }
 

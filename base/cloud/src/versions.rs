@@ -28,12 +28,12 @@ struct Versioning {
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 struct Lifecycle {
-    rule: Vec<Rule>,
+    rule: Vec<LifecycleRuleXml>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
-struct Rule {
+struct LifecycleRuleXml {
     status: String,
     prefix: String,
     filter: Filter,
@@ -59,8 +59,8 @@ struct Expiration {
 /// A page of versions, from any provider.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
-struct Page {
-    version: Vec<Version>,
+struct VersionsPage {
+    version: Vec<ListedObjectVersion>,
     next_key_marker: String,
     next_version_id_marker: String,
     blobs: Blobs,
@@ -70,12 +70,12 @@ struct Page {
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 struct Blobs {
-    blob: Vec<Version>,
+    blob: Vec<ListedObjectVersion>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
-struct Version {
+struct ListedObjectVersion {
     version_id: String,
     #[serde(alias = "IsCurrentVersion")]
     is_latest: bool,
@@ -104,7 +104,7 @@ impl Filter {
     }
 }
 
-impl Page {
+impl VersionsPage {
     fn has_old_version(&self) -> bool {
         let of_azure = self.blobs.blob.iter().filter(|blob| !blob.version_id.is_empty());
         self.version.iter().chain(of_azure).any(|version| !version.is_latest)
@@ -181,7 +181,7 @@ impl Bucket {
         };
         let mut continuation = String::new();
         loop {
-            let page: Page =
+            let page: VersionsPage =
                 self.document(&[listing, &parameter("prefix", prefix), &continuation].concat()).await?;
             let next = page.continuation();
             if page.has_old_version() || next.is_empty() || next == continuation {
@@ -198,7 +198,7 @@ impl Bucket {
     }
 
     async fn document<T: DeserializeOwned>(&self, query: &str) -> Result<T> {
-        parse(&self.ask(None, query, &[]).await?)
+        parse(&self.get_with_query(None, query, &[]).await?)
     }
 }
 
@@ -229,7 +229,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_rule_for_every_old_version_counts() {
+    fn only_a_rule_that_expires_all_old_versions_counts() {
         let rule = "<L><Rule><Status>Enabled</Status><Filter/><NoncurrentVersionExpiration>\
                     <NoncurrentDays>7</NoncurrentDays></NoncurrentVersionExpiration></Rule></L>";
         for (from, to, counts) in [
@@ -259,7 +259,7 @@ mod tests {
             (blob("<VersionId>1</VersionId><IsCurrentVersion>true</IsCurrentVersion>"), false, ""),
             (blob("<VersionId>1</VersionId>"), true, ""),
         ] {
-            let page: Page = parse(format!("<Page>{entries}</Page>").as_bytes()).unwrap();
+            let page: VersionsPage = parse(format!("<Page>{entries}</Page>").as_bytes()).unwrap();
             assert_eq!((page.has_old_version(), &page.continuation()[..]), (has_old, next), "{entries}");
         }
     }

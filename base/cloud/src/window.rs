@@ -13,15 +13,15 @@ use tokio::time::Instant;
 const BYTES_PER_SECOND_MIN: f64 = 512.0 * 1024.0;
 
 #[derive(Debug)]
-pub(crate) struct Window {
-    load: Mutex<Load>,
+pub(crate) struct UploadWindow {
+    load: Mutex<UploadLoad>,
     /// Keeps waiting uploads in FIFO order. Only the holder of this lock waits for `ended`.
     queue: tokio::sync::Mutex<()>,
     ended: Notify,
 }
 
 #[derive(Debug)]
-struct Load {
+struct UploadLoad {
     /// The time within which a full window of bytes should be uploaded.
     horizon: Duration,
     in_flight: u64,
@@ -31,9 +31,9 @@ struct Load {
     counted_at: Instant,
 }
 
-impl Load {
-    fn new(horizon: Duration, now: Instant) -> Load {
-        Load { horizon, in_flight: 0, arrived: 0.0, counted_at: now }
+impl UploadLoad {
+    fn new(horizon: Duration, now: Instant) -> UploadLoad {
+        UploadLoad { horizon, in_flight: 0, arrived: 0.0, counted_at: now }
     }
 
     fn arrived_recently(&self, now: Instant) -> f64 {
@@ -60,36 +60,36 @@ impl Load {
     }
 }
 
-impl Window {
-    pub fn new(horizon: Duration) -> Window {
-        let load = Load::new(horizon.max(Duration::from_millis(1)), Instant::now());
-        Window { load: load.into(), queue: ().into(), ended: Notify::new() }
+impl UploadWindow {
+    pub fn new(horizon: Duration) -> UploadWindow {
+        let load = UploadLoad::new(horizon.max(Duration::from_millis(1)), Instant::now());
+        UploadWindow { load: load.into(), queue: ().into(), ended: Notify::new() }
     }
 
     /// Waits until the window has capacity, and then runs `upload`.
     pub async fn send<E>(&self, bytes: u64, upload: impl Future<Output = Result<(), E>>) -> Result<(), E> {
-        let _room = self.room(bytes).await;
+        let _room = self.acquire(bytes).await;
         let began = Instant::now();
         upload.await?;
         self.load.lock().count_arrived(bytes, began, Instant::now());
         Ok(())
     }
 
-    async fn room(&self, bytes: u64) -> Room<'_> {
+    async fn acquire(&self, bytes: u64) -> UploadPermit<'_> {
         let _first = self.queue.lock().await;
         while !self.load.lock().admit(bytes, Instant::now()) {
             self.ended.notified().await;
         }
-        Room { window: self, bytes }
+        UploadPermit { window: self, bytes }
     }
 }
 
-struct Room<'a> {
-    window: &'a Window,
+struct UploadPermit<'a> {
+    window: &'a UploadWindow,
     bytes: u64,
 }
 
-impl Drop for Room<'_> {
+impl Drop for UploadPermit<'_> {
     fn drop(&mut self) {
         self.window.load.lock().in_flight -= self.bytes;
         self.window.ended.notify_one();
@@ -105,7 +105,7 @@ mod tests {
     fn rounds(bits_per_second: f64) -> [u64; 8] {
         const PART: u64 = 8 << 20;
         let mut now = Instant::now();
-        let mut load = Load::new(Duration::from_millis(7500), now);
+        let mut load = UploadLoad::new(Duration::from_millis(7500), now);
         [(); 8].map(|()| {
             let began = now;
             let parts = (0..32).take_while(|_| load.admit(PART, began)).count() as u64;
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn the_window_stays_small_on_a_slow_line_and_opens_on_a_fast_one() {
+    fn window_stays_small_on_slow_link_and_grows_on_fast_link() {
         assert_eq!(rounds(1e6), [1; 8]);
         assert_eq!(rounds(5e6).into_iter().max(), Some(2));
         assert_eq!(rounds(1e10), [1, 2, 4, 8, 16, 32, 32, 32]);

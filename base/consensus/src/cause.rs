@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_system_refused_says_nothing_of_the_files() {
+    fn environment_errors_are_not_classified_as_damage() {
         let texts = |error: Errno| {
             let error = || io::Error::from(error);
             // Cloning converts the error to text, as when sled forwards it from one of its own threads.

@@ -8,7 +8,7 @@ use rayon::{ThreadPool, ThreadPoolBuilder};
 
 /// Minimum number of commands or reads for which the thread pool is used. Fewer take less time than waking
 /// the pool and collecting its results.
-pub(crate) const CROWD: usize = 32;
+pub(crate) const PARALLEL_OPS_MIN: usize = 32;
 /// Maximum size of the thread pool. More threads would mostly wait for the serial part of a turn, which runs
 /// on the consensus thread.
 const THREADS_MAX: usize = 16;
@@ -36,11 +36,15 @@ pub(crate) fn map<T: Send, R: Send>(
     operations: usize,
     work: impl Fn(T) -> R + Sync,
 ) -> Vec<R> {
-    if operations >= CROWD { share(parts, work) } else { parts.into_iter().map(work).collect() }
+    if operations >= PARALLEL_OPS_MIN {
+        map_parallel(parts, work)
+    } else {
+        parts.into_iter().map(work).collect()
+    }
 }
 
 /// Like [`map`], for parts that are already known to contain enough work for the thread pool.
-pub(crate) fn share<T: Send, R: Send>(parts: Vec<T>, work: impl Fn(T) -> R + Sync) -> Vec<R> {
+pub(crate) fn map_parallel<T: Send, R: Send>(parts: Vec<T>, work: impl Fn(T) -> R + Sync) -> Vec<R> {
     if parts.len() < 2 {
         return parts.into_iter().map(work).collect();
     }

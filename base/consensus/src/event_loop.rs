@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use eggs_consensus_core::reads::Reads;
 use eggs_consensus_core::{
-    Answer, BegunTurn, Crew, FinishedJob, GroupError, GroupId, Job, Now, PeerBatch, ProposalId, ReadTicket,
-    Role, StorageError, Ticks, Turn,
+    Answer, ApplyJob, ApplyPool, BegunTurn, FinishedJob, GroupError, GroupId, Now, PeerBatch, ProposalId,
+    ReadTicket, Role, StorageError, Ticks, Turn,
 };
 use eggs_daemon::watchdog::Pulse;
 use eggs_machine::group::{self, Applied as GroupApplied};
@@ -16,17 +16,17 @@ use eggs_proto::StoreId;
 pub(crate) use self::idle::IdleState;
 use crate::any_machine::AnyEffect;
 use crate::clock::Uptime;
-use crate::crew::{self, CROWD};
+use crate::crew::{self, PARALLEL_OPS_MIN};
 use crate::error::ConsensusError;
 use crate::event::Event;
-use crate::inbox::{Mail, Notices};
+use crate::inbox::{InboxNotices, PeerMail};
 use crate::labels::TurnMetrics;
-use crate::message::{Applied, Call, LogReader, Message, Write, WriteAnswer};
-use crate::open::{FileReplicas, Opened, finish_start};
-use crate::reads::Reading;
-use crate::shared::Shared;
-use crate::space::Space;
-use crate::transport::Outbox;
+use crate::message::{Applied, ClientCall, InboxRequest, LogReader, PendingWrite, WriteAnswer};
+use crate::open::{FileReplicas, OpenedReplicas, finish_start};
+use crate::reads::ReplicaRead;
+use crate::shared::SharedStoreState;
+use crate::space::StoreSpace;
+use crate::transport::PeerOutbox;
 use crate::workers::{self, APPLY};
 
 mod bulk;
@@ -55,16 +55,16 @@ const GAUGES_INTERVAL: Duration = Duration::from_secs(5);
 pub(crate) type OnEvent = Box<dyn FnMut(Event<AnyEffect>) + Send>;
 
 /// The action that the consensus thread takes after an iteration of its loop.
-pub(crate) enum Next {
-    GoOn,
+pub(crate) enum EventLoopAction {
+    Continue,
     End,
     RebuildState,
 }
 
 /// A proposed command, and the caller that is waiting for its reply.
-struct Proposed {
+struct PendingProposal {
     group: GroupId,
-    call: Call,
+    call: ClientCall,
     bytes: usize,
     answer: WriteAnswer,
     is_bulk: bool,
@@ -87,24 +87,24 @@ type JobResults =
 pub(crate) struct EventLoop {
     name: &'static str,
     replicas: FileReplicas,
-    shared: Arc<Shared>,
-    outbox: Outbox,
+    shared: Arc<SharedStoreState>,
+    outbox: PeerOutbox,
     started: Instant,
     /// The tick schedule, measured from `started`. Ticks pause while the host is suspended, which only makes
     /// a follower wait longer before an election.
     ticks: Ticks,
     uptime: Uptime,
-    patience: patience::Patience,
+    patience: patience::TickThrottle,
     /// Requests that were taken from the inbox but have not been handled yet.
-    requests: VecDeque<Message>,
-    mail: VecDeque<Mail>,
-    bulk: bulk::Bulk<Write>,
+    requests: VecDeque<InboxRequest>,
+    mail: VecDeque<PeerMail>,
+    bulk: bulk::BulkWriteQueue<PendingWrite>,
     /// Requests for groups that are still starting.
-    early: Vec<(GroupId, Message)>,
+    early: Vec<(GroupId, InboxRequest)>,
     job_results: JobResults,
-    waiting: BTreeMap<ProposalId, Proposed>,
+    waiting: BTreeMap<ProposalId, PendingProposal>,
     proposed_bytes: usize,
-    reads: Reads<Box<dyn Reading>>,
+    reads: Reads<Box<dyn ReplicaRead>>,
     log_readers: BTreeMap<ReadTicket, LogReader>,
     led: BTreeSet<GroupId>,
     /// Stores to which a message could not be sent because their queue was full.
@@ -122,18 +122,18 @@ pub(crate) struct EventLoop {
 impl EventLoop {
     pub(crate) fn new(
         mut replicas: FileReplicas,
-        space: &Arc<Space>,
-        shared: Arc<Shared>,
+        space: &Arc<StoreSpace>,
+        shared: Arc<SharedStoreState>,
         runtime: tokio::runtime::Handle,
         on_event: OnEvent,
     ) -> Self {
-        use_threads(&mut replicas);
+        enable_worker_threads(&mut replicas);
         shared.set_unchecked(replicas.starting());
         EventLoop {
             name: shared.name,
             replicas,
-            patience: patience::Patience::new(runtime.clone()),
-            outbox: Outbox::new(Arc::clone(&shared), runtime),
+            patience: patience::TickThrottle::new(runtime.clone()),
+            outbox: PeerOutbox::new(Arc::clone(&shared), runtime),
             metrics: TurnMetrics::new(&shared.labels),
             shared,
             started: Instant::now(),
@@ -141,7 +141,7 @@ impl EventLoop {
             uptime: Uptime::start(),
             requests: VecDeque::new(),
             mail: VecDeque::new(),
-            bulk: bulk::Bulk::new(workers::cores(), Instant::now()),
+            bulk: bulk::BulkWriteQueue::new(workers::cores(), Instant::now()),
             early: Vec::new(),
             job_results: mpsc::channel(),
             waiting: BTreeMap::new(),
@@ -168,7 +168,11 @@ impl EventLoop {
 
     /// Waits until there is work to do. Meanwhile, callers may run reads on their own threads
     /// ([`IdleState`]). Returns `None` only if another thread has taken the state, which never happens.
-    pub(crate) fn wait(mut self: Box<Self>, idle: &IdleState, pulse: &Pulse) -> Option<(Box<Self>, Notices)> {
+    pub(crate) fn wait(
+        mut self: Box<Self>,
+        idle: &IdleState,
+        pulse: &Pulse,
+    ) -> Option<(Box<Self>, InboxNotices)> {
         let until = self.wait_until();
         let shared = Arc::clone(&self.shared);
         let mut requests = std::mem::take(&mut self.requests);
@@ -180,9 +184,9 @@ impl EventLoop {
     }
 
     /// Processes incoming notices, messages and requests, and begins a turn if there is work to do.
-    pub(crate) fn begin_work(&mut self, notices: Notices) -> Result<Option<HalfTurn>, GroupError> {
-        self.replicas.log().has_room().map_err(of_store)?;
-        self.wants_rebuild = self.space.look(&mut self.replicas, self.name, self.uptime.elapsed());
+    pub(crate) fn begin_work(&mut self, notices: InboxNotices) -> Result<Option<HalfTurn>, GroupError> {
+        self.replicas.log().ensure_not_full().map_err(store_error)?;
+        self.wants_rebuild = self.space.check(&mut self.replicas, self.name, self.uptime.elapsed());
         let mut busy = !notices.is_empty();
         self.is_stop_asked |= notices.stop;
         self.pass_time();
@@ -208,9 +212,9 @@ impl EventLoop {
     }
 
     /// Ends the turn, if one was begun, and does the housekeeping that follows it.
-    pub(crate) fn end_work(&mut self, turn: Option<HalfTurn>) -> Result<Next, GroupError> {
+    pub(crate) fn end_work(&mut self, turn: Option<HalfTurn>) -> Result<EventLoopAction, GroupError> {
         turn.map_or(Ok(()), |turn| self.end_turn(turn))?;
-        self.replicas.state_mut().work(Instant::now()).map_err(of_store)?;
+        self.replicas.state_mut().work(Instant::now()).map_err(store_error)?;
         self.follow_start();
         self.gauges();
         if self.is_stop_asked && self.stop_at.is_none() {
@@ -218,19 +222,20 @@ impl EventLoop {
             self.stop_at = Some(Instant::now() + HAND_OVER_MAX);
         }
         Ok(match self.stop_at {
-            Some(at) if self.may_stop(at) => Next::End,
-            None if self.wants_rebuild => Next::RebuildState,
-            _ => Next::GoOn,
+            Some(at) if self.may_stop(at) => EventLoopAction::End,
+            None if self.wants_rebuild => EventLoopAction::RebuildState,
+            _ => EventLoopAction::Continue,
         })
     }
 
     /// Collects the results of the jobs that the workers have finished.
     fn take_results(&mut self) -> Result<(), GroupError> {
         while let Ok(result) = self.job_results.1.try_recv() {
-            let panicked = || of_store(StorageError::new("a worker has panicked while it applied commands"));
+            let panicked =
+                || store_error(StorageError::new("a worker has panicked while it applied commands"));
             self.replicas.finish_job(result.ok_or_else(panicked)?);
         }
-        self.replicas.state_mut().work(Instant::now()).map_err(of_store)
+        self.replicas.state_mut().work(Instant::now()).map_err(store_error)
     }
 
     fn start_jobs(&mut self) -> Result<(), GroupError> {
@@ -242,7 +247,7 @@ impl EventLoop {
                     results.send(std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| job.run())).ok());
                 shared.wake();
             };
-            APPLY.run(run).map_err(of_store)?;
+            APPLY.run(run).map_err(store_error)?;
         }
         Ok(())
     }
@@ -263,24 +268,24 @@ impl EventLoop {
     /// Waiting callers get `NotLeader`, so that they retry.
     pub(crate) fn reopen<E>(
         mut self: Box<Self>,
-        open: impl FnOnce() -> Result<Opened, E>,
+        open: impl FnOnce() -> Result<OpenedReplicas, E>,
     ) -> Result<Box<Self>, E> {
         self.begin(self.replicas.groups().map(|group| (group, Role::Follower { leader: None })).collect());
-        self.refuse_all(&ConsensusError::NotLeader { leader: None });
+        self.fail_all(&ConsensusError::NotLeader { leader: None });
         self.space.finish();
         drop(self.replicas);
         // Replace the channel, because jobs that are still running belong to the old replicas.
         self.job_results = mpsc::channel();
         let roles;
         (self.replicas, roles) = open()?;
-        use_threads(&mut self.replicas);
+        enable_worker_threads(&mut self.replicas);
         self.shared.set_unchecked(self.replicas.starting());
         self.begin(roles);
         Ok(self)
     }
 
     /// Handles a read on the caller's thread. Returns whether the consensus thread now has work to do.
-    pub(crate) fn read_while_idle(&mut self, request: Message) -> bool {
+    pub(crate) fn read_while_idle(&mut self, request: InboxRequest) -> bool {
         self.pass_time();
         self.take([request]);
         self.has_work()
@@ -324,7 +329,7 @@ impl EventLoop {
         Now { monotonic: self.uptime.elapsed(), wall: self.shared.clock.date() }
     }
 
-    fn take_notices(&mut self, notices: Notices) -> Result<(), GroupError> {
+    fn take_notices(&mut self, notices: InboxNotices) -> Result<(), GroupError> {
         self.mail.extend(notices.mail);
         for store in notices.unreachable.into_iter().chain(std::mem::take(&mut self.unsent)) {
             self.replicas.unreachable(store);
@@ -352,9 +357,11 @@ impl EventLoop {
             && let Some(mail) = self.mail.pop_front()
         {
             bytes += mail.bytes;
-            self.patience.note_mail(mail.from, mail.came);
-            let came =
-                Now { monotonic: self.uptime.elapsed().saturating_sub(mail.came.elapsed()), wall: mail.wall };
+            self.patience.note_mail(mail.from, mail.received_at);
+            let came = Now {
+                monotonic: self.uptime.elapsed().saturating_sub(mail.received_at.elapsed()),
+                wall: mail.wall,
+            };
             self.replicas.receive(mail.from, mail.batch, came)?;
         }
         Ok(some)
@@ -396,7 +403,7 @@ impl EventLoop {
         self.catch_up(&early.answers)?;
         // These replies need not wait for this turn's log write, because their commands were committed before
         // it.
-        self.tell(early);
+        self.deliver(early);
         Ok(HalfTurn { begun, started, now, answers })
     }
 
@@ -414,24 +421,24 @@ impl EventLoop {
             self.metrics.commands.increment(applied as u64);
             self.metrics.seconds.record(started.elapsed().as_secs_f64());
         }
-        self.tell(turn);
+        self.deliver(turn);
         self.answer_log_reads()
     }
 
     /// Delivers the results of one half of a turn. Role changes come first and suppress the group's effects:
     /// a new leader derives its pending work from the state, and a store that is no longer the leader has
     /// nothing to do.
-    fn tell(&mut self, turn: Turn<AnyEffect>) {
+    fn deliver(&mut self, turn: Turn<AnyEffect>) {
         let changed: BTreeSet<GroupId> = turn.roles.iter().map(|&(group, _)| group).collect();
         for (group, role) in turn.roles {
             self.role(group, role);
         }
         for answer in turn.answers {
-            let tell = self.led.contains(&answer.group) && !changed.contains(&answer.group);
-            self.answer(answer, tell);
+            let deliver = self.led.contains(&answer.group) && !changed.contains(&answer.group);
+            self.answer(answer, deliver);
         }
         for proposal in turn.dropped {
-            if let Some(Proposed { group, answer, .. }) = self.take_proposed(proposal) {
+            if let Some(PendingProposal { group, answer, .. }) = self.take_proposed(proposal) {
                 let _ = answer.send(Err(self.not_leader(group)));
             }
         }
@@ -439,7 +446,7 @@ impl EventLoop {
             self.finish(ended);
         }
         let confirmed = self.reads.confirmed(&turn.confirmed);
-        self.go_on(confirmed.into_iter().map(|waiting| (waiting, Vec::new())).collect());
+        self.run_reads(confirmed.into_iter().map(|waiting| (waiting, Vec::new())).collect());
     }
 
     fn role(&mut self, group: GroupId, role: Role) {
@@ -476,10 +483,10 @@ impl EventLoop {
         Ok(())
     }
 
-    fn answer(&mut self, answer: Answer<AnyEffect>, tell: bool) {
+    fn answer(&mut self, answer: Answer<AnyEffect>, deliver: bool) {
         let result = match answer.applied {
             GroupApplied::Ran(outcome) => {
-                if tell && !outcome.effects.is_empty() {
+                if deliver && !outcome.effects.is_empty() {
                     (self.on_event)(Event::Effects(answer.group, outcome.effects));
                 }
                 Ok(Applied::Reply(outcome.reply))
@@ -493,7 +500,7 @@ impl EventLoop {
         }
     }
 
-    fn take_proposed(&mut self, proposal: ProposalId) -> Option<Proposed> {
+    fn take_proposed(&mut self, proposal: ProposalId) -> Option<PendingProposal> {
         let proposed = self.waiting.remove(&proposal)?;
         self.proposed_bytes -= proposed.bytes;
         if proposed.is_bulk {
@@ -547,10 +554,10 @@ impl EventLoop {
         self.shared.stopped.cancel();
         self.requests.clear();
         self.early.clear();
-        self.refuse_all(&ConsensusError::Stopped);
+        self.fail_all(&ConsensusError::Stopped);
     }
 
-    fn refuse_all(&mut self, error: &ConsensusError) {
+    fn fail_all(&mut self, error: &ConsensusError) {
         self.proposed_bytes = 0;
         for proposed in std::mem::take(&mut self.waiting).into_values() {
             let _ = proposed.answer.send(Err(error.clone()));
@@ -572,27 +579,27 @@ impl EventLoop {
         // Drop the snapshots first, because a snapshot in progress would prevent its group's changes from
         // being written.
         drop(snapshots);
-        state.close().map_err(of_store)
+        state.close().map_err(store_error)
     }
 }
 
-fn use_threads(replicas: &mut FileReplicas) {
+fn enable_worker_threads(replicas: &mut FileReplicas) {
     replicas.use_jobs(SHORT_RUN_BYTES);
-    replicas.use_crew(Crew {
+    replicas.use_thread_pool(ApplyPool {
         threads: crew::threads() as u64,
-        entries_min: CROWD,
-        run: |jobs| crew::share(jobs, Job::run),
+        entries_min: PARALLEL_OPS_MIN,
+        run: |jobs| crew::map_parallel(jobs, ApplyJob::run),
     });
 }
 
 /// Wraps an error that concerns the whole store rather than a particular group.
-fn of_store(error: StorageError) -> GroupError {
+fn store_error(error: StorageError) -> GroupError {
     GroupError { group: GroupId(0), error }
 }
 
 /// Returns a closure that puts messages into the outbox. Stores whose queue is full are added to `unsent`.
 fn sending<'a>(
-    outbox: &'a mut Outbox,
+    outbox: &'a mut PeerOutbox,
     unsent: &'a mut BTreeSet<StoreId>,
 ) -> impl FnMut(StoreId, PeerBatch) + 'a {
     |store, batch| {

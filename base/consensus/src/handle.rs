@@ -14,19 +14,19 @@ use tokio::sync::{oneshot, watch};
 
 use crate::error::ConsensusError;
 use crate::event_loop::IdleState;
-use crate::message::{Applied, Call, LocalRead, Message, Prepare, Write};
+use crate::message::{Applied, ClientCall, InboxRequest, LocalRead, PendingWrite, Prepare};
 use crate::reads;
-use crate::shared::{Joined, Shared};
-use crate::space::Space;
+use crate::shared::{ClusterCredentials, SharedStoreState};
+use crate::space::StoreSpace;
 use crate::transport::PeerHandler;
 use crate::views::Views;
 
 /// Sends requests to the consensus thread; cheap to clone.
 #[derive(Clone)]
 pub struct Handle {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<SharedStoreState>,
     pub(crate) idle_state: Arc<IdleState>,
-    pub(crate) space: Arc<Space>,
+    pub(crate) space: Arc<StoreSpace>,
     pub(crate) stopped: watch::Receiver<Option<String>>,
 }
 
@@ -51,7 +51,8 @@ impl Handle {
         sequence: u64,
         prepare: impl FnOnce(&dyn Table, Time) -> Result<Bytes, Bytes> + Send + 'static,
     ) -> Result<Applied, ConsensusError> {
-        self.propose(group, Call { session, sequence, is_remembered: true }, Box::new(prepare), false).await
+        self.propose(group, ClientCall { session, sequence, is_remembered: true }, Box::new(prepare), false)
+            .await
     }
 
     /// Like [`Handle::write`], for a command with many operations. The write waits until the store has
@@ -64,7 +65,8 @@ impl Handle {
         sequence: u64,
         prepare: impl FnOnce(&dyn Table, Time) -> Result<Bytes, Bytes> + Send + 'static,
     ) -> Result<Applied, ConsensusError> {
-        self.propose(group, Call { session, sequence, is_remembered: true }, Box::new(prepare), true).await
+        self.propose(group, ClientCall { session, sequence, is_remembered: true }, Box::new(prepare), true)
+            .await
     }
 
     /// Like [`Handle::write`], for a state machine that tracks sessions itself. A retry is prepared and
@@ -76,18 +78,19 @@ impl Handle {
         sequence: u64,
         prepare: impl FnOnce(&dyn Table, Time) -> Result<Bytes, Bytes> + Send + 'static,
     ) -> Result<Applied, ConsensusError> {
-        self.propose(group, Call { session, sequence, is_remembered: false }, Box::new(prepare), false).await
+        self.propose(group, ClientCall { session, sequence, is_remembered: false }, Box::new(prepare), false)
+            .await
     }
 
     async fn propose(
         &self,
         group: GroupId,
-        call: Call,
+        call: ClientCall,
         prepare: Prepare,
         is_bulk: bool,
     ) -> Result<Applied, ConsensusError> {
         let (answer, answered) = oneshot::channel();
-        self.ask(Message::Write(Write { group, call, prepare, answer, is_bulk }))?;
+        self.send_request(InboxRequest::Write(PendingWrite { group, call, prepare, answer, is_bulk }))?;
         answered.await.unwrap_or(Err(ConsensusError::Stopped))
     }
 
@@ -106,7 +109,11 @@ impl Handle {
         read: impl FnMut(&Views<'_>, Time) -> R + Send + 'static,
     ) -> Result<R, ConsensusError> {
         let (answer, answered) = oneshot::channel();
-        self.ask(Message::Read { groups, reading: reads::reading(read, answer), is_urgent: false })?;
+        self.send_request(InboxRequest::Read {
+            groups,
+            reading: reads::reading(read, answer),
+            is_urgent: false,
+        })?;
         answered.await.unwrap_or(Err(ConsensusError::Stopped))
     }
 
@@ -118,7 +125,11 @@ impl Handle {
         read: impl FnMut(&Views<'_>, Time) -> R + Send + 'static,
     ) -> Result<R, ConsensusError> {
         let (answer, answered) = oneshot::channel();
-        self.ask_if_awake(Message::Read { groups, reading: reads::reading(read, answer), is_urgent: true })?;
+        self.read_inline_or_send(InboxRequest::Read {
+            groups,
+            reading: reads::reading(read, answer),
+            is_urgent: true,
+        })?;
         answered.await.unwrap_or(Err(ConsensusError::Stopped))
     }
 
@@ -131,7 +142,7 @@ impl Handle {
     ) -> Result<R, ConsensusError> {
         let (answer, answered) = oneshot::channel();
         let reading = reads::reading(read, answer);
-        self.ask_if_awake(Message::Read { groups: vec![group], reading, is_urgent: false })?;
+        self.read_inline_or_send(InboxRequest::Read { groups: vec![group], reading, is_urgent: false })?;
         answered.await.unwrap_or(Err(ConsensusError::Stopped))
     }
 
@@ -143,7 +154,7 @@ impl Handle {
         op: pb::ReadLog,
     ) -> Result<pb::ReadLogReply, ConsensusError> {
         let (answer, answered) = oneshot::channel();
-        self.ask(Message::ReadLog { group, op: Box::new(op), answer })?;
+        self.send_request(InboxRequest::ReadLog { group, op: Box::new(op), answer })?;
         answered.await.unwrap_or(Err(ConsensusError::Stopped))
     }
 
@@ -158,14 +169,14 @@ impl Handle {
             // The caller may have stopped waiting.
             let _ = answer.send(read(views, now));
         });
-        self.ask(Message::Local(read))?;
+        self.send_request(InboxRequest::Local(read))?;
         answered.await.map_err(|_| ConsensusError::Stopped)
     }
 
     /// Returns the status of every group of this store, or an empty list if the store has stopped.
     pub async fn status(&self) -> Vec<GroupStatus> {
         let (answer, answered) = oneshot::channel();
-        match self.ask(Message::Status(answer)) {
+        match self.send_request(InboxRequest::Status(answer)) {
             Ok(()) => answered.await.unwrap_or_default(),
             Err(_) => Vec::new(),
         }
@@ -184,7 +195,7 @@ impl Handle {
 
     /// Begins a snapshot of a group, whether or not its log has outgrown the last one.
     pub fn snapshot(&self, group: GroupId) -> Result<(), ConsensusError> {
-        self.ask(Message::Snapshot(group))
+        self.send_request(InboxRequest::Snapshot(group))
     }
 
     /// Applies a cluster map: learns addresses and leaders, creates the groups that this store should found,
@@ -200,7 +211,7 @@ impl Handle {
     /// Creates groups with the given initial voters, which include this store. A group for which the store
     /// already has any data is left unchanged.
     pub fn found(&self, groups: Vec<(GroupId, Vec<StoreId>)>) {
-        self.shared.inbox.tell(|notices| notices.found.extend(groups));
+        self.shared.inbox.notify(|notices| notices.found.extend(groups));
     }
 
     /// Sets the addresses of other stores, for use before a cluster map is available.
@@ -258,7 +269,7 @@ impl Handle {
 
     /// Sets the cluster that this store belongs to. Until then, no stream to or from another store is opened.
     pub fn join(&self, cluster: ClusterId, secret: Secret) {
-        let joined = Some(Joined { cluster, secret });
+        let joined = Some(ClusterCredentials { cluster, secret });
         self.shared.joined.send_if_modified(|known| {
             let changed = *known != joined;
             *known = joined;
@@ -269,7 +280,7 @@ impl Handle {
     /// Transfers leadership of the groups that this store leads to other stores that have caught up. Call
     /// this before a graceful shutdown.
     pub fn hand_over(&self) {
-        self.shared.inbox.tell(|notices| notices.hand_over = true);
+        self.shared.inbox.notify(|notices| notices.hand_over = true);
     }
 
     /// Returns a time that is later than every time previously returned or observed.
@@ -325,22 +336,22 @@ impl Handle {
 
     /// Runs a read on the calling thread if the consensus thread is idle or is writing its log. Otherwise
     /// sends the read to the consensus thread.
-    fn ask_if_awake(&self, read: Message) -> Result<(), ConsensusError> {
+    fn read_inline_or_send(&self, read: InboxRequest) -> Result<(), ConsensusError> {
         // Do not take the state if the consensus thread has been woken, because it is about to need it.
         if !self.shared.inbox.is_state_free() {
-            return self.ask(read);
+            return self.send_request(read);
         }
         match self.idle_state.read(read) {
             Ok(false) => {}
             // If the consensus thread has exited in the meantime, it has already answered the read.
             Ok(true) => self.shared.wake(),
-            Err(read) => return self.ask(read),
+            Err(read) => return self.send_request(read),
         }
         Ok(())
     }
 
-    fn ask(&self, message: Message) -> Result<(), ConsensusError> {
-        let asked = self.shared.inbox.ask(message);
+    fn send_request(&self, message: InboxRequest) -> Result<(), ConsensusError> {
+        let asked = self.shared.inbox.push_request(message);
         if asked == Err(ConsensusError::Busy) {
             metrics::counter!("eggs_consensus_busy_total", self.shared.labels.iter()).increment(1);
         }

@@ -13,7 +13,7 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::error::ConsensusError;
-use crate::message::Message;
+use crate::message::InboxRequest;
 
 /// Maximum number of requests that wait for the thread. Further requests get `Busy`.
 const REQUESTS_MAX: usize = 4096;
@@ -23,25 +23,25 @@ const REQUESTS_MAX: usize = 4096;
 const NEAR: Duration = TICK.saturating_mul(3);
 
 /// A batch of messages from another store.
-pub(crate) struct Mail {
+pub(crate) struct PeerMail {
     pub(crate) from: StoreId,
     pub(crate) batch: PeerBatch,
     pub(crate) bytes: usize,
     /// When the batch was read from its stream.
-    pub(crate) came: Instant,
+    pub(crate) received_at: Instant,
     pub(crate) wall: Time,
     /// Released once the batch has been processed, which lets its stream read more.
-    pub(crate) _room: OwnedSemaphorePermit,
+    pub(crate) _permit: OwnedSemaphorePermit,
 }
 
 #[derive(Default)]
 pub(crate) struct Inbox {
-    waiting: Mutex<Waiting>,
+    waiting: Mutex<InboxState>,
     wake: Condvar,
 }
 
 #[derive(Default)]
-struct Waiting {
+struct InboxState {
     closed: bool,
     /// Whether the thread is asleep and must be woken for new work.
     asleep: bool,
@@ -49,14 +49,14 @@ struct Waiting {
     until: Option<Instant>,
     /// Whether the thread is writing the log, and so does not need its state.
     is_lending: bool,
-    requests: VecDeque<Message>,
-    notices: Notices,
+    requests: VecDeque<InboxRequest>,
+    notices: InboxNotices,
 }
 
 /// Everything in the inbox other than client requests.
 #[derive(Default)]
-pub(crate) struct Notices {
-    pub(crate) mail: Vec<Mail>,
+pub(crate) struct InboxNotices {
+    pub(crate) mail: Vec<PeerMail>,
     /// Stores to which a message could not be sent.
     pub(crate) unreachable: BTreeSet<StoreId>,
     pub(crate) found: BTreeMap<GroupId, Vec<StoreId>>,
@@ -67,7 +67,7 @@ pub(crate) struct Notices {
     pub(crate) stop: bool,
 }
 
-impl Notices {
+impl InboxNotices {
     pub(crate) fn is_empty(&self) -> bool {
         self.mail.is_empty()
             && self.unreachable.is_empty()
@@ -80,7 +80,7 @@ impl Notices {
 }
 
 impl Inbox {
-    pub(crate) fn ask(&self, request: Message) -> Result<(), ConsensusError> {
+    pub(crate) fn push_request(&self, request: InboxRequest) -> Result<(), ConsensusError> {
         let mut waiting = self.waiting.lock();
         if waiting.closed {
             return Err(ConsensusError::Stopped);
@@ -96,7 +96,7 @@ impl Inbox {
     /// Adds a batch from a peer. A batch with only a heartbeat does not wake the thread if a tick is due
     /// soon: the thread need not learn any sooner that the peer is alive, and heartbeats would otherwise
     /// cause most wake-ups of an idle thread. Returns false if the thread has exited.
-    pub(crate) fn post(&self, mail: Mail) -> bool {
+    pub(crate) fn post(&self, mail: PeerMail) -> bool {
         let mut waiting = self.waiting.lock();
         if waiting.closed {
             return false;
@@ -111,7 +111,7 @@ impl Inbox {
     }
 
     /// Updates the pending notices and wakes the thread. Returns false if the thread has exited.
-    pub(crate) fn tell(&self, notices: impl FnOnce(&mut Notices)) -> bool {
+    pub(crate) fn notify(&self, notices: impl FnOnce(&mut InboxNotices)) -> bool {
         let mut waiting = self.waiting.lock();
         if waiting.closed {
             return false;
@@ -143,7 +143,7 @@ impl Inbox {
     }
 
     /// Wakes the thread only if it sleeps, because waking is a system call.
-    fn wake(&self, mut waiting: MutexGuard<'_, Waiting>) {
+    fn wake(&self, mut waiting: MutexGuard<'_, InboxState>) {
         let asleep = std::mem::take(&mut waiting.asleep);
         drop(waiting);
         if asleep {
@@ -153,11 +153,11 @@ impl Inbox {
 
     /// Waits until something arrives or `until` is reached (indefinitely if `None`), and returns the pending
     /// notices. If `requests` is empty, also moves the pending requests into it.
-    pub(crate) fn take(&self, requests: &mut VecDeque<Message>, until: Option<Instant>) -> Notices {
+    pub(crate) fn take(&self, requests: &mut VecDeque<InboxRequest>, until: Option<Instant>) -> InboxNotices {
         let left = until.map_or(Duration::MAX, |until| until.saturating_duration_since(Instant::now()));
         let mut waiting = self.waiting.lock();
         waiting.until = until;
-        let sleeps = |waiting: &mut Waiting| {
+        let sleeps = |waiting: &mut InboxState| {
             waiting.asleep = requests.is_empty() && waiting.requests.is_empty() && waiting.notices.is_empty();
             waiting.asleep
         };
@@ -189,15 +189,15 @@ mod tests {
 
     use super::*;
 
-    fn mail(messages: usize) -> Mail {
+    fn mail(messages: usize) -> PeerMail {
         let want = (GroupId(1), PeerMessage::Want { index: 1, term: 1, offset: 0 });
-        Mail {
+        PeerMail {
             from: StoreId(1),
             batch: PeerBatch { heartbeat: pb::PeerHeartbeat::default(), messages: vec![want; messages] },
             bytes: 1,
-            came: Instant::now(),
+            received_at: Instant::now(),
             wall: Time(1),
-            _room: Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap(),
+            _permit: Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap(),
         }
     }
 
@@ -205,11 +205,11 @@ mod tests {
     const FAR: Duration = Duration::from_secs(60);
 
     #[test]
-    fn a_heartbeat_waits_for_a_tick_that_is_near_and_nothing_else_waits() {
+    fn only_a_heartbeat_shortly_before_a_tick_does_not_wake_the_thread() {
         let wakes = |wait: Option<Duration>, messages| {
             let inbox = Inbox::default();
             let until = wait.map(|wait| Instant::now() + wait);
-            *inbox.waiting.lock() = Waiting { asleep: true, until, ..Waiting::default() };
+            *inbox.waiting.lock() = InboxState { asleep: true, until, ..InboxState::default() };
             assert!(inbox.post(mail(messages)));
             assert_eq!(inbox.waiting.lock().notices.mail.len(), 1);
             !inbox.is_asleep()
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn mail_ends_the_sleep_of_the_thread() {
+    fn peer_message_wakes_the_thread() {
         let inbox = Inbox::default();
         let until = Instant::now() + FAR;
         std::thread::scope(|scope| {

@@ -9,18 +9,18 @@ use metrics::{Counter, Histogram, Label};
 /// The labels common to all metrics of a store. They include the store's id, because one process can run
 /// several stores of the same kind.
 #[derive(Debug, Clone)]
-pub(crate) struct Labels {
+pub(crate) struct StoreLabels {
     /// The kind of store: "shard", "crossdir" or "shuckle".
     pub(crate) kind: &'static str,
     labels: [Label; 3],
 }
 
-impl Labels {
+impl StoreLabels {
     pub(crate) fn new(kind: &'static str, store: StoreId) -> Self {
         let id: Arc<str> = format!("{:016x}", store.0).into();
         // The `host` label also contains the kind, because dashboards for earlier versions expect it there.
         let labels = [Label::new("host", kind), Label::new("kind", kind), Label::new("store", id)];
-        Labels { kind, labels }
+        StoreLabels { kind, labels }
     }
 
     pub(crate) fn iter(&self) -> Iter<'_, Label> {
@@ -43,7 +43,7 @@ pub(crate) struct TurnMetrics {
 }
 
 impl TurnMetrics {
-    pub(crate) fn new(labels: &Labels) -> Self {
+    pub(crate) fn new(labels: &StoreLabels) -> Self {
         TurnMetrics {
             turns: metrics::counter!("eggs_consensus_turns_total", labels.iter()),
             commands: metrics::counter!("eggs_consensus_commands_total", labels.iter()),

@@ -36,10 +36,10 @@ static IN_USE: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
 /// Returns whether everything previously written to the directory, synced or not, can be read back.
 pub(crate) fn can_be_read_back(directory: &Path) -> bool {
     IN_USE.lock().insert(directory.to_owned());
-    is_of_now(directory)
+    marker_is_current(directory)
 }
 
-fn is_of_now(directory: &Path) -> bool {
+fn marker_is_current(directory: &Path) -> bool {
     let path = path(directory);
     let now = fs::metadata(&path).and_then(|file| text(directory, file.ino()));
     matches!((fs::read_to_string(&path), now), (Ok(stored), Ok(now)) if stored == now)
@@ -48,7 +48,7 @@ fn is_of_now(directory: &Path) -> bool {
 /// Records that everything written from now on can be read back, until a write fails or the machine stops.
 /// Call this only if everything written earlier has been verified or is known to be readable.
 pub(crate) fn begin(directory: &Path) {
-    if is_of_now(directory) {
+    if marker_is_current(directory) {
         return;
     }
     let written = File::create(path(directory)).and_then(|mut file| {
@@ -100,13 +100,13 @@ fn path(directory: &Path) -> PathBuf {
 
 fn text(directory: &Path, inode: u64) -> io::Result<String> {
     let boot = fs::read_to_string(BOOT_ID)?;
-    let mounted = mounting(directory)?;
+    let mounted = mount_id(directory)?;
     Ok(format!("boot {} mounted {mounted} file {inode}\n", boot.trim()))
 }
 
 /// Returns a number that identifies the current mount of the file system. It stays the same until the
 /// unmount, and is never reused.
-fn mounting(directory: &Path) -> io::Result<u64> {
+fn mount_id(directory: &Path) -> io::Result<u64> {
     let stat = statx(CWD, directory, AtFlags::empty(), UNIQUE_MOUNT_ID)?;
     // Every container and sandboxed service sees the file system through its own mount, so mount ids differ
     // between them. They do share the file system's directory in sysfs (ext4, xfs, f2fs), which is created at
@@ -133,7 +133,7 @@ fn for_each_file(folder: &Path, each: &mut dyn FnMut(&File) -> io::Result<()>) -
     let entries = match fs::read_dir(folder) {
         Ok(entries) => entries,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-        Err(error) => return Err(of(folder, &error)),
+        Err(error) => return Err(with_path(folder, &error)),
     };
     for entry in entries {
         let entry = entry?;
@@ -141,13 +141,13 @@ fn for_each_file(folder: &Path, each: &mut dyn FnMut(&File) -> io::Result<()>) -
         if entry.file_type()?.is_dir() {
             for_each_file(&path, each)?;
         } else {
-            File::open(&path).and_then(|file| each(&file)).map_err(|error| of(&path, &error))?;
+            File::open(&path).and_then(|file| each(&file)).map_err(|error| with_path(&path, &error))?;
         }
     }
     Ok(())
 }
 
-fn of(path: &Path, error: &io::Error) -> io::Error {
+fn with_path(path: &Path, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 
@@ -160,11 +160,11 @@ pub(crate) mod tests {
     use rustix::io::{Errno, ReadWriteFlags, preadv2};
 
     use super::*;
-    use crate::labels::Labels;
+    use crate::labels::StoreLabels;
     use crate::log_files::LogFiles;
 
     #[test]
-    fn only_the_same_boot_mounting_and_file_are_believed() {
+    fn cache_is_trusted_only_with_same_boot_mount_and_file() {
         let parent = tempfile::tempdir().unwrap();
         let [directory, copy] = ["directory", "copy"].map(|name| parent.path().join(name));
         fs::create_dir(&directory).unwrap();
@@ -197,7 +197,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_refused_start_costs_the_next_one_nothing() {
+    fn start_rejected_by_the_os_keeps_the_cache_trusted() {
         let directory = tempfile::tempdir().unwrap();
         let directory = directory.path();
         begin(directory);
@@ -206,7 +206,7 @@ pub(crate) mod tests {
         let log = directory.join("log/0000000000000001.raftlog");
         fs::create_dir(log.parent().unwrap()).unwrap();
         symlink(&log, &log).unwrap();
-        assert!(LogFiles::open(directory, Labels::new("test", StoreId(1)), true).is_err());
+        assert!(LogFiles::open(directory, StoreLabels::new("test", StoreId(1)), true).is_err());
         assert!(can_be_read_back(directory));
     }
 
@@ -244,7 +244,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn the_kernel_is_made_to_forget_what_is_there() {
+    fn snapshots_are_evicted_from_the_page_cache() {
         let directory = on_disk();
         read_from_disk(directory.path()).unwrap();
         let paths = ["snapshots/1", "snapshots/2"].map(|path| directory.path().join(path));

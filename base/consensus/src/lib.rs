@@ -104,5 +104,5 @@ pub use open::Options;
 pub use runner::{Runner, spawn};
 pub use survivors::{Alone, survivors};
 pub use transport::{PeerHandler, peer_streams};
-pub use views::{Kept, Views};
+pub use views::{KeptView, Views};
 pub use workers::set_memory;

@@ -27,10 +27,10 @@ use raft_engine::{Command, Config, Engine, Error, LogBatch, MessageExt, Readable
 use crate::cause::{is_full, is_refusal};
 use crate::directories::sync_directory;
 use crate::error::ConsensusError;
-use crate::labels::Labels;
+use crate::labels::StoreLabels;
 use crate::last_run;
 use crate::log_files::disk::LogDisk;
-use crate::log_files::written::{Mark, Written};
+use crate::log_files::written::{LogMark, LogMarkFile};
 use crate::panics::catch_panic;
 
 mod ahead;
@@ -70,7 +70,7 @@ impl MessageExt for RaftEntry {
 }
 
 pub(crate) struct LogFiles {
-    labels: Labels,
+    labels: StoreLabels,
     /// Number of log syncs. The counters are looked up only once, like
     /// [`TurnMetrics`](crate::labels::TurnMetrics).
     fsyncs: Counter,
@@ -78,7 +78,7 @@ pub(crate) struct LogFiles {
     engine: Engine<LogDisk>,
     directory: PathBuf,
     log: PathBuf,
-    written: Mutex<Written>,
+    written: Mutex<LogMarkFile>,
     /// Log files that contain nothing that is still needed ([`check`]).
     stale: Vec<PathBuf>,
     /// Bytes written since the log was opened.
@@ -97,7 +97,7 @@ impl LogFiles {
     /// Returns `Damaged` if the log has lost acknowledged data.
     pub(crate) fn open(
         directory: &Path,
-        labels: Labels,
+        labels: StoreLabels,
         can_be_read_back: bool,
     ) -> Result<Self, ConsensusError> {
         let log = directory.join("log");
@@ -105,8 +105,8 @@ impl LogFiles {
             ConsensusError::Storage(format!("log in {}: {error}", log.display()))
         };
         // Check the log before anything is truncated as the remains of a torn last write.
-        let Checked { stale, end, torn } = check(directory, can_be_read_back)?;
-        torn.map_or(Ok(()), check::Torn::cut)?;
+        let CheckedLog { stale, end, torn } = check(directory, can_be_read_back)?;
+        torn.map_or(Ok(()), check::TornWrite::cut)?;
         let dir = log.to_str().ok_or_else(|| failed(&"the path is not UTF-8"))?;
         let limit =
             LIMIT_BYTES.min(free_and_capacity(directory).map_err(|error| failed(&error))?.1 / LIMIT_SHARE);
@@ -136,8 +136,8 @@ impl LogFiles {
         let opened = End { sequence: sequence.map_or(0, u64::from_le_bytes), ..end };
         opened.must_reach(end).map_err(|error| lost(&log, &error))?;
         no_group_is_lost(&log, &engine.raft_groups(), &stale)?;
-        let mark = Mark { end, may_have_gaps: !stale.is_empty() };
-        let written = Mutex::new(Written::create(directory, mark).map_err(|error| failed(&error))?);
+        let mark = LogMark { end, may_have_gaps: !stale.is_empty() };
+        let written = Mutex::new(LogMarkFile::create(directory, mark).map_err(|error| failed(&error))?);
         let directory = directory.to_owned();
         Ok(LogFiles {
             fsyncs: metrics::counter!("eggs_consensus_fsyncs_total", labels.iter()),
@@ -169,7 +169,7 @@ impl LogFiles {
         removed.map_err(|error| self.io_failed(&error))?;
         sync_directory(&self.log)?;
         let mut written = self.written.lock();
-        let mark = Mark { may_have_gaps: false, ..written.mark() };
+        let mark = LogMark { may_have_gaps: false, ..written.mark() };
         written.save(mark).and_then(|file| file.sync_all()).map_err(|error| self.io_failed(&error))
     }
 
@@ -191,19 +191,19 @@ impl LogFiles {
     /// all unneeded entries, by rewriting the remaining entries to a new file. This is slow, so it must not
     /// run on the consensus thread.
     pub(crate) fn purge(&self, all: bool) -> Result<(), StorageError> {
-        self.has_room()?;
+        self.ensure_not_full()?;
         if all {
             let (manager, (_, last)) = (self.engine.purge_manager(), self.engine.file_span(LogQueue::Append));
             // The first step starts a new file. No write may be in progress, because its entries would be
             // missed.
             let written = self.written.lock();
-            self.must(|| manager.must_rewrite_append_queue(None, Some(1)))?;
+            self.catch_engine_panic(|| manager.must_rewrite_append_queue(None, Some(1)))?;
             drop(written);
             // Write an empty batch, because the sequence number of the last write must stay in an append
             // file.
             self.write(Vec::new())?;
-            self.must(|| manager.must_rewrite_append_queue(Some(last), None))?;
-            self.must(|| manager.must_rewrite_rewrite_queue())?;
+            self.catch_engine_panic(|| manager.must_rewrite_append_queue(Some(last), None))?;
+            self.catch_engine_panic(|| manager.must_rewrite_rewrite_queue())?;
         } else {
             // Ignore the returned list of groups that should be truncated, because the groups for which that
             // is worthwhile have been truncated already. raft-engine rewrites the remaining entries of the
@@ -216,7 +216,7 @@ impl LogFiles {
         if moved != before {
             let mut written = self.written.lock();
             let mark = written.mark();
-            let saved = written.save(Mark { end: End { moved, ..mark.end }, ..mark });
+            let saved = written.save(LogMark { end: End { moved, ..mark.end }, ..mark });
             drop(written);
             // Sync the mark, because after a power loss only the mark shows whether the rewritten entries are
             // missing. Log writes do not wait for this sync.
@@ -226,12 +226,12 @@ impl LogFiles {
     }
 
     /// Runs a raft-engine function that panics on failure, and converts a panic into an error.
-    fn must(&self, work: impl FnOnce()) -> Result<(), StorageError> {
+    fn catch_engine_panic(&self, work: impl FnOnce()) -> Result<(), StorageError> {
         catch_panic(AssertUnwindSafe(work)).map_err(|why| self.write_failed(Error::Other(why.into())))
     }
 
     /// Fails if an earlier write found the disk full, in which case the log must be reopened.
-    pub(crate) fn has_room(&self) -> Result<(), StorageError> {
+    pub(crate) fn ensure_not_full(&self) -> Result<(), StorageError> {
         self.full.get().cloned().map_or(Ok(()), Err)
     }
 
@@ -253,10 +253,10 @@ impl LogFiles {
 }
 
 /// The result of checking the files of an intact log.
-struct Checked {
+struct CheckedLog {
     stale: Vec<PathBuf>,
     end: End,
-    torn: Option<check::Torn>,
+    torn: Option<check::TornWrite>,
 }
 
 /// Returns whether the log of a stopped store has lost acknowledged data, so that the store would not start.
@@ -265,10 +265,10 @@ pub fn is_log_damaged(directory: &Path) -> bool {
     matches!(check(directory, true), Err(ConsensusError::Damaged(_)))
 }
 
-fn check(directory: &Path, can_be_read_back: bool) -> Result<Checked, ConsensusError> {
+fn check(directory: &Path, can_be_read_back: bool) -> Result<CheckedLog, ConsensusError> {
     let log = directory.join("log");
     let failed = |error: io::Error| ConsensusError::Storage(format!("log in {}: {error}", log.display()));
-    let before = Written::load(directory).map_err(failed)?;
+    let before = LogMarkFile::load(directory).map_err(failed)?;
     let stale = check::stale_files(&log, before.is_none_or(|mark| mark.may_have_gaps))?;
     if !can_be_read_back {
         disk::forget_cached(&log).map_err(failed)?;
@@ -282,7 +282,7 @@ fn check(directory: &Path, can_be_read_back: bool) -> Result<Checked, ConsensusE
     if let Some(before) = before {
         end.must_reach(before.end).map_err(|error| lost(&log, &error))?;
     }
-    Ok(Checked { stale, end, torn })
+    Ok(CheckedLog { stale, end, torn })
 }
 
 fn lost(log: &Path, error: &StorageError) -> ConsensusError {
@@ -420,7 +420,7 @@ impl LogStore for LogFiles {
     fn write(&self, mut writes: Vec<LogWrite>) -> Result<(), StorageError> {
         // Hold the lock while writing all records, because `purge` uses it to wait for them.
         let mut written = self.written.lock();
-        self.has_room()?;
+        self.ensure_not_full()?;
         let ahead = self.write_ahead(&mut writes)?;
         let mut batch = LogBatch::with_capacity(2 * writes.len() + 1);
         // The latest hard state in this batch for each region, for groups that occur more than once.
@@ -472,7 +472,7 @@ impl LogStore for LogFiles {
 
     fn truncate(&self, group: GroupId, first: u64) -> Result<(), StorageError> {
         let _written = self.written.lock();
-        self.has_room()?;
+        self.ensure_not_full()?;
         // Avoid `compact_to`, which hides errors.
         let mut batch = LogBatch::default();
         if self.engine.first_index(region(group)).is_some() {

@@ -7,7 +7,7 @@ use eggs_proto::{SessionId, Time, pb};
 use tokio::sync::oneshot;
 
 use crate::error::ConsensusError;
-use crate::reads::Reading;
+use crate::reads::ReplicaRead;
 use crate::views::Views;
 
 /// The result of a write.
@@ -28,50 +28,53 @@ pub(crate) type LogReader = oneshot::Sender<Result<pb::ReadLogReply, ConsensusEr
 
 /// Identifies the client request on whose behalf a write is made.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Call {
+pub(crate) struct ClientCall {
     pub session: SessionId,
     pub sequence: u64,
     /// Whether the log entry includes the session, so that the group remembers the reply.
     pub is_remembered: bool,
 }
 
-pub(crate) struct Write {
+pub(crate) struct PendingWrite {
     pub group: GroupId,
-    pub call: Call,
+    pub call: ClientCall,
     pub prepare: Prepare,
     pub answer: WriteAnswer,
     pub is_bulk: bool,
 }
 
-pub(crate) enum Message {
-    Write(Write),
-    Read { groups: Vec<GroupId>, reading: Box<dyn Reading>, is_urgent: bool },
+pub(crate) enum InboxRequest {
+    Write(PendingWrite),
+    Read { groups: Vec<GroupId>, reading: Box<dyn ReplicaRead>, is_urgent: bool },
     ReadLog { group: GroupId, op: Box<pb::ReadLog>, answer: LogReader },
     Local(LocalRead),
     Status(oneshot::Sender<Vec<GroupStatus>>),
     Snapshot(GroupId),
 }
 
-impl Message {
+impl InboxRequest {
     /// Returns the group that must have started before the request can be answered.
     pub(crate) fn group(&self) -> Option<GroupId> {
         match self {
-            Message::Write(write) => Some(write.group),
-            Message::Read { groups, .. } => groups.first().copied(),
-            Message::ReadLog { .. } | Message::Local(_) | Message::Status(_) | Message::Snapshot(_) => None,
+            InboxRequest::Write(write) => Some(write.group),
+            InboxRequest::Read { groups, .. } => groups.first().copied(),
+            InboxRequest::ReadLog { .. }
+            | InboxRequest::Local(_)
+            | InboxRequest::Status(_)
+            | InboxRequest::Snapshot(_) => None,
         }
     }
 
     /// Returns whether the request's group should be started before other groups. Long reads are not urgent,
     /// because most come from janitors, which query all groups.
     pub(crate) fn is_urgent(&self) -> bool {
-        !matches!(self, Message::Read { is_urgent: false, .. })
+        !matches!(self, InboxRequest::Read { is_urgent: false, .. })
     }
 
     pub(crate) fn is_awaited(&self) -> bool {
         match self {
-            Message::Write(write) => !write.answer.is_closed(),
-            Message::Read { reading, .. } => reading.is_awaited(),
+            InboxRequest::Write(write) => !write.answer.is_closed(),
+            InboxRequest::Read { reading, .. } => reading.is_awaited(),
             _ => true,
         }
     }

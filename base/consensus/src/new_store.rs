@@ -15,11 +15,11 @@ use parking_lot::Mutex;
 
 use crate::directories::sync_directory;
 use crate::error::ConsensusError;
-use crate::labels::Labels;
+use crate::labels::StoreLabels;
 use crate::log_files::LogFiles;
 use crate::open::{Options, failed};
 use crate::snapshot_files::SnapshotFiles;
-use crate::space::Space;
+use crate::space::StoreSpace;
 
 /// The index and term of every snapshot. Both are higher than in a newly founded group, so that no reader
 /// mistakes the log for the group's whole history.
@@ -55,7 +55,7 @@ impl NewStore {
     pub fn begin(options: Options) -> Result<NewStore, ConsensusError> {
         let directory = &options.directory;
         let files =
-            SnapshotFiles::open(directory.join("snapshots"), Space::new(directory)).map_err(failed)?;
+            SnapshotFiles::open(directory.join("snapshots"), StoreSpace::new(directory)).map_err(failed)?;
         Ok(NewStore { options, files: Mutex::new(files), added: Mutex::default() })
     }
 
@@ -97,7 +97,7 @@ impl NewStore {
     /// If a snapshot or the log cannot be written.
     pub fn finish(self) -> Result<(), ConsensusError> {
         sync_directory(&self.options.directory.join("snapshots")).map_err(failed)?;
-        let labels = Labels::new(self.options.name, self.options.store);
+        let labels = StoreLabels::new(self.options.name, self.options.store);
         let log = LogFiles::open(&self.options.directory, labels, false)?;
         let write = |&group: &GroupId| LogWrite {
             group,

@@ -13,16 +13,16 @@ use parking_lot::Mutex;
 use crate::any_machine::AnyMachine;
 use crate::cause::{is_full, is_refusal};
 use crate::error::ConsensusError;
-use crate::labels::Labels;
+use crate::labels::StoreLabels;
 use crate::last_run;
 use crate::log_files::LogFiles;
 use crate::panics::hook_panics;
-use crate::shared::Shared;
+use crate::shared::SharedStoreState;
 use crate::sled_state::SledState;
 use crate::snapshot_files::SnapshotFiles;
-use crate::space::{Space, bytes_below};
+use crate::space::{StoreSpace, bytes_below};
 use crate::state_files;
-use crate::views::{Kept, Look};
+use crate::views::{GroupTables, KeptView};
 use crate::workers::{self, Wake};
 
 /// Maximum total size of the snapshots and log of a small store. All groups of such a store are checked
@@ -35,11 +35,11 @@ const SUSPECT: &str = "state.suspect";
 
 pub(crate) type FileReplicas = Replicas<AnyMachine, LogFiles, SledState, SnapshotFiles>;
 /// The replicas of a store, and the roles that their groups acquired while they were being opened.
-pub(crate) type Opened = (FileReplicas, Vec<(GroupId, Role)>);
+pub(crate) type OpenedReplicas = (FileReplicas, Vec<(GroupId, Role)>);
 /// Creates the state machine for a group, or returns `None` if this store never hosts groups of that kind.
 pub(crate) type MachineOf = Arc<Mutex<dyn Fn(GroupId) -> Option<AnyMachine> + Send>>;
 
-impl Look for FileReplicas {
+impl GroupTables for FileReplicas {
     fn led(&self, group: GroupId) -> Option<&dyn Table> {
         self.view(group).map(|table| table as &dyn Table)
     }
@@ -52,8 +52,8 @@ impl Look for FileReplicas {
         self.has_applied_all(group)
     }
 
-    fn keep(&self, group: GroupId) -> Option<Kept> {
-        Some(Kept::new(group, self.local_view(group)?.clone(), self.view(group).is_some()))
+    fn keep(&self, group: GroupId) -> Option<KeptView> {
+        Some(KeptView::new(group, self.local_view(group)?.clone(), self.view(group).is_some()))
     }
 }
 
@@ -78,27 +78,27 @@ pub(crate) fn machine(machine_of: &MachineOf, group: GroupId) -> Option<AnyMachi
 }
 
 /// Everything that is needed to open or reopen a store.
-pub(crate) struct Opener {
+pub(crate) struct StoreOpener {
     pub(crate) options: Options,
     pub(crate) machine_of: MachineOf,
-    pub(crate) space: Arc<Space>,
+    pub(crate) space: Arc<StoreSpace>,
     pub(crate) wake: Wake,
 }
 
-impl Opener {
+impl StoreOpener {
     /// Opens the log and the snapshots. The groups of a small store are ready to serve when this returns,
     /// while the groups of a large store start during its turns. If `rebuild` is true, the state is removed
     /// and rebuilt to free disk space.
-    pub(crate) fn open(&self, rebuild: bool) -> Result<Opened, ConsensusError> {
+    pub(crate) fn open(&self, rebuild: bool) -> Result<OpenedReplicas, ConsensusError> {
         let directory = &self.options.directory;
         let space = &self.space;
         hook_panics();
-        state_files::make_room(space);
+        state_files::remove_damaged_if_low_on_space(space);
         let mut opened = self.open_stores(last_run::can_be_read_back(directory), rebuild);
         if opened.as_ref().is_err_and(is_full) {
-            space.run_out();
+            space.mark_full();
             last_run::write_failed(directory);
-            opened = self.open_stores(false, rebuild || !space.look().has_room(0, true));
+            opened = self.open_stores(false, rebuild || !space.check().has_room(0, true));
         }
         // The workers handle damage to a single group or database, so an error here means that the state
         // directory itself is damaged.
@@ -122,7 +122,7 @@ impl Opener {
 
     /// Opens the log, the snapshots and the state. `readable` is true if everything written earlier can be
     /// read back ([`last_run`]).
-    fn open_stores(&self, readable: bool, rebuild: bool) -> Result<Opened, StorageError> {
+    fn open_stores(&self, readable: bool, rebuild: bool) -> Result<OpenedReplicas, StorageError> {
         let Options { name, ref directory, store, lease, snapshot_bytes_per_second } = self.options;
         let seed = getrandom::u64().map_err(|error| StorageError::new(format!("no entropy: {error}")))?;
         if !readable {
@@ -131,11 +131,13 @@ impl Opener {
         // Open the log and the snapshots, which are the source of truth, first and separately. A problem with
         // them must never affect the state, which may be the only remaining copy of what they have lost.
         let log =
-            LogFiles::open(directory, Labels::new(name, store), readable).map_err(|error| match error {
-                ConsensusError::Damaged(why) => StorageError::damaged(why),
-                ConsensusError::Storage(why) => StorageError::new(why),
-                error => StorageError::new(error.to_string()),
-            })?;
+            LogFiles::open(directory, StoreLabels::new(name, store), readable).map_err(
+                |error| match error {
+                    ConsensusError::Damaged(why) => StorageError::damaged(why),
+                    ConsensusError::Storage(why) => StorageError::new(why),
+                    error => StorageError::new(error.to_string()),
+                },
+            )?;
         let snapshots = SnapshotFiles::open(directory.join("snapshots"), Arc::clone(&self.space))?;
         let snapshots = snapshots.waking(Arc::clone(&self.wake));
         if rebuild && let Err(error) = remove_state(directory, &log, &snapshots) {
@@ -198,7 +200,7 @@ pub(crate) fn finish_start(replicas: &FileReplicas, directory: &Path, name: &str
         }
         _ => {}
     };
-    let _ = workers::UPKEEP.run(remove);
+    let _ = workers::MAINTENANCE.run(remove);
 }
 
 /// Makes the next start wait for all groups to be checked. That start then detects a damaged log or snapshot
@@ -230,7 +232,7 @@ pub(crate) fn failed(error: StorageError) -> ConsensusError {
 }
 
 /// Advances the process's clock so that it is not behind the clock of any group.
-pub(crate) fn raise_clock(replicas: &FileReplicas, shared: &Shared) -> Result<(), ConsensusError> {
+pub(crate) fn raise_clock(replicas: &FileReplicas, shared: &SharedStoreState) -> Result<(), ConsensusError> {
     for view in replicas.groups().filter_map(|id| replicas.local_view(id)) {
         let time = group::clock(view).map_err(|error| ConsensusError::Storage(error.to_string()))?;
         shared.clock.raise(time);

@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_panics_that_are_caught_are_silent() {
+    fn only_caught_panics_skip_the_hook() {
         static SEEN: Mutex<Vec<String>> = Mutex::new(Vec::new());
         // Run in a separate process, because other tests also set the panic hook.
         if eggs_testkit::passed_alone() {

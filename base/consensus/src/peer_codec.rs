@@ -17,7 +17,7 @@ const PIECE_BYTES_MAX: usize = 1 << 20;
 /// The error for bytes that a correctly working store would not have sent.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("malformed: {0}")]
-pub(crate) struct Malformed(&'static str);
+pub(crate) struct MalformedPeerMessage(&'static str);
 
 /// Returns the approximate size of a message on the wire.
 pub(crate) fn cost(message: &PeerMessage) -> usize {
@@ -51,37 +51,45 @@ pub(crate) fn encode(group: GroupId, message: PeerMessage) -> Option<pb::PeerMes
 }
 
 /// Decodes a batch from a store that has already been authenticated as `from`.
-pub(crate) fn decode_batch(from: StoreId, to: StoreId, batch: pb::PeerBatch) -> Result<PeerBatch, Malformed> {
+pub(crate) fn decode_batch(
+    from: StoreId,
+    to: StoreId,
+    batch: pb::PeerBatch,
+) -> Result<PeerBatch, MalformedPeerMessage> {
     let messages = batch.messages.into_iter().map(|message| decode(from, to, message));
     Ok(PeerBatch {
-        heartbeat: batch.heartbeat.ok_or(Malformed("a batch without a heartbeat"))?,
+        heartbeat: batch.heartbeat.ok_or(MalformedPeerMessage("a batch without a heartbeat"))?,
         messages: messages.collect::<Result<_, _>>()?,
     })
 }
 
-fn decode(from: StoreId, to: StoreId, message: pb::PeerMessage) -> Result<(GroupId, PeerMessage), Malformed> {
+fn decode(
+    from: StoreId,
+    to: StoreId,
+    message: pb::PeerMessage,
+) -> Result<(GroupId, PeerMessage), MalformedPeerMessage> {
     use pb::peer_message::Body;
-    let group = u16::try_from(message.group).map_err(|_| Malformed("an invalid group"))?;
-    let message = match message.body.ok_or(Malformed("an empty message"))? {
+    let group = u16::try_from(message.group).map_err(|_| MalformedPeerMessage("an invalid group"))?;
+    let message = match message.body.ok_or(MalformedPeerMessage("an empty message"))? {
         Body::Raft(bytes) => {
-            let message =
-                eraftpb::Message::parse_from_bytes(&bytes).map_err(|_| Malformed("a raft message"))?;
+            let message = eraftpb::Message::parse_from_bytes(&bytes)
+                .map_err(|_| MalformedPeerMessage("a raft message"))?;
             if (message.from, message.to) != (from.0, to.0) {
-                return Err(Malformed("a raft message between other stores"));
+                return Err(MalformedPeerMessage("a raft message between other stores"));
             }
             PeerMessage::Raft(message)
         }
         Body::Sleep(pb::PeerSleep { term, index, hash }) => {
-            let hash = <[u8; 16]>::try_from(&hash[..]).map_err(|_| Malformed("a state hash"))?;
+            let hash = <[u8; 16]>::try_from(&hash[..]).map_err(|_| MalformedPeerMessage("a state hash"))?;
             PeerMessage::Sleep { term, index, hash: StateHash::from_bytes(hash) }
         }
         Body::Want(pb::SnapshotWant { index, term, offset }) => PeerMessage::Want { index, term, offset },
         Body::Piece(pb::SnapshotPiece { index, term, offset, total, bytes, crc }) => {
             if bytes.len() > PIECE_BYTES_MAX {
-                return Err(Malformed("a piece of a snapshot that is too long"));
+                return Err(MalformedPeerMessage("a piece of a snapshot that is too long"));
             }
             if crc32fast::hash(&bytes) != crc {
-                return Err(Malformed("a piece of a snapshot with a wrong checksum"));
+                return Err(MalformedPeerMessage("a piece of a snapshot with a wrong checksum"));
             }
             PeerMessage::Piece { index, term, offset, total, bytes }
         }
@@ -123,14 +131,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_encoded_is_decoded() {
+    fn batch_round_trips() {
         let batch = pb::PeerBatch::decode(&encoded().encode_to_vec()[..]).unwrap();
         let decoded = decode_batch(FROM, TO, batch).unwrap();
         assert_eq!(decoded.messages, messages());
     }
 
     #[test]
-    fn what_is_malformed_is_refused() {
+    fn malformed_batches_are_rejected() {
         let wrong = |change: &dyn Fn(&mut pb::PeerBatch)| {
             let mut batch = encoded();
             change(&mut batch);

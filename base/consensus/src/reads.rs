@@ -11,7 +11,7 @@ use crate::views::Views;
 pub(crate) const READS_MAX: usize = 16_384;
 
 /// A read, and the caller that waits for its answer.
-pub(crate) trait Reading: Send {
+pub(crate) trait ReplicaRead: Send {
     fn run(&mut self, views: &Views<'_>, now: Time);
     /// Returns whether the caller is still waiting for the result.
     fn is_awaited(&self) -> bool;
@@ -19,7 +19,7 @@ pub(crate) trait Reading: Send {
     fn finish(self: Box<Self>, result: Result<(), ConsensusError>);
 }
 
-struct Read<R, F> {
+struct ClosureRead<R, F> {
     read: F,
     result: Option<R>,
     answer: oneshot::Sender<Result<R, ConsensusError>>,
@@ -28,11 +28,11 @@ struct Read<R, F> {
 pub(crate) fn reading<R: Send + 'static>(
     read: impl FnMut(&Views<'_>, Time) -> R + Send + 'static,
     answer: oneshot::Sender<Result<R, ConsensusError>>,
-) -> Box<dyn Reading> {
-    Box::new(Read { read, result: None, answer })
+) -> Box<dyn ReplicaRead> {
+    Box::new(ClosureRead { read, result: None, answer })
 }
 
-impl<R: Send, F: FnMut(&Views<'_>, Time) -> R + Send> Reading for Read<R, F> {
+impl<R: Send, F: FnMut(&Views<'_>, Time) -> R + Send> ReplicaRead for ClosureRead<R, F> {
     fn run(&mut self, views: &Views<'_>, now: Time) {
         self.result = Some((self.read)(views, now));
     }
@@ -42,7 +42,7 @@ impl<R: Send, F: FnMut(&Views<'_>, Time) -> R + Send> Reading for Read<R, F> {
     }
 
     fn finish(self: Box<Self>, result: Result<(), ConsensusError>) {
-        let Read { result: last, answer, .. } = *self;
+        let ClosureRead { result: last, answer, .. } = *self;
         // The caller may have stopped waiting.
         let _ = answer.send(result.and_then(|()| last.ok_or(ConsensusError::Stopped)));
     }

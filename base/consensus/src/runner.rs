@@ -16,12 +16,12 @@ use crate::cause::is_full;
 use crate::clock::SharedClock;
 use crate::error::ConsensusError;
 use crate::event::Event;
-use crate::event_loop::{EventLoop, IdleState, Next, OnEvent};
+use crate::event_loop::{EventLoop, EventLoopAction, IdleState, OnEvent};
 use crate::handle::Handle;
 use crate::last_run;
-use crate::open::{MachineOf, Opened, Opener, Options, machine, raise_clock, suspect};
-use crate::shared::Shared;
-use crate::space::Space;
+use crate::open::{MachineOf, OpenedReplicas, Options, StoreOpener, machine, raise_clock, suspect};
+use crate::shared::SharedStoreState;
+use crate::space::StoreSpace;
 
 /// If the disk is full again within this time after the store was reopened, the store rebuilds its state. If
 /// it has just rebuilt its state, it stops instead.
@@ -31,7 +31,7 @@ const HEAL_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Owns the consensus thread.
 pub struct Runner {
-    shared: Arc<Shared>,
+    shared: Arc<SharedStoreState>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -71,17 +71,18 @@ fn spawn_any(
 ) -> Result<(Handle, Runner), ConsensusError> {
     let runtime = tokio::runtime::Handle::current();
     let name = options.name;
-    let space = Space::new(&options.directory);
+    let space = StoreSpace::new(&options.directory);
     let knows = {
         let machine_of = Arc::clone(&machine_of);
         Box::new(move |group| machine(&machine_of, group).is_some())
     };
-    let shared = Arc::new(Shared::new(name, options.store, SharedClock::open(&options.directory), knows));
+    let shared =
+        Arc::new(SharedStoreState::new(name, options.store, SharedClock::open(&options.directory), knows));
     let woken = Arc::clone(&shared);
     let wake = Arc::new(move || woken.wake());
-    let opener = Opener { options: options.clone(), machine_of, space: Arc::clone(&space), wake };
+    let opener = StoreOpener { options: options.clone(), machine_of, space: Arc::clone(&space), wake };
     space.measure();
-    let (replicas, roles) = open_apart(&opener, false)?;
+    let (replicas, roles) = open_in_new_thread(&opener, false)?;
     raise_clock(&replicas, &shared).inspect_err(|_| last_run::write_failed(&options.directory))?;
     let (stopped_sender, stopped) = watch::channel(None);
     let closing = Arc::clone(&shared);
@@ -93,7 +94,8 @@ fn spawn_any(
         .name(format!("{name}-consensus"))
         .spawn(move || {
             let _closed = CloseAtEnd(closing);
-            let result = run(event_loop, &idle, roles, &theirs, |rebuild| open_apart(&opener, rebuild));
+            let result =
+                run(event_loop, &idle, roles, &theirs, |rebuild| open_in_new_thread(&opener, rebuild));
             if let Err(error) = &result {
                 tracing::error!(host = name, %error, "consensus stopped: storage failed");
             }
@@ -112,8 +114,8 @@ fn run(
     mut event_loop: Box<EventLoop>,
     idle: &IdleState,
     roles: Vec<(GroupId, Role)>,
-    space: &Space,
-    open: impl Fn(bool) -> Result<Opened, ConsensusError>,
+    space: &StoreSpace,
+    open: impl Fn(bool) -> Result<OpenedReplicas, ConsensusError>,
 ) -> Result<(), GroupError> {
     let distrust = |error: &GroupError| {
         last_run::write_failed(&space.directory);
@@ -139,13 +141,13 @@ fn run(
             event_loop = event_loop.write_log(turn, idle).ok_or_else(gone)?;
         }
         rebuild = match turn.and_then(|turn| event_loop.end_work(turn)) {
-            Ok(Next::GoOn) => continue,
-            Ok(Next::End) => break Ok(()),
-            Ok(Next::RebuildState) => true,
+            Ok(EventLoopAction::Continue) => continue,
+            Ok(EventLoopAction::End) => break Ok(()),
+            Ok(EventLoopAction::RebuildState) => true,
             Err(error) if is_stopping => break Err(error),
             Err(error) if is_full(&error) && !(is_soon && rebuild) => {
                 tracing::warn!(%error, "the disk is full: opening the store again");
-                space.run_out();
+                space.mark_full();
                 is_soon
             }
             Err(error) if error.error.is_of_state() && !is_full(&error) && healed_until <= Instant::now() => {
@@ -171,7 +173,7 @@ fn run(
 
 /// Opens the store in a fresh thread. A thread must read only one log ([`log_files`](crate::log_files)), and
 /// the caller's thread may open many stores.
-fn open_apart(opener: &Opener, rebuild: bool) -> Result<Opened, ConsensusError> {
+fn open_in_new_thread(opener: &StoreOpener, rebuild: bool) -> Result<OpenedReplicas, ConsensusError> {
     std::thread::scope(|scope| {
         let opening = std::thread::Builder::new()
             .name(format!("{}-open", opener.options.name))
@@ -188,7 +190,7 @@ fn no_thread(error: io::Error) -> ConsensusError {
 
 /// A drop guard that ensures that no caller is left waiting for the consensus thread, however the thread
 /// exits.
-struct CloseAtEnd(Arc<Shared>);
+struct CloseAtEnd(Arc<SharedStoreState>);
 
 impl Drop for CloseAtEnd {
     fn drop(&mut self) {
@@ -207,7 +209,7 @@ impl Runner {
 
     fn join(&mut self) {
         let Some(thread) = self.thread.take() else { return };
-        self.shared.inbox.tell(|notices| notices.stop = true);
+        self.shared.inbox.notify(|notices| notices.stop = true);
         let _ = thread.join();
         self.shared.clock.save();
     }

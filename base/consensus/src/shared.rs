@@ -14,8 +14,8 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::clock::SharedClock;
-use crate::inbox::{Inbox, Notices};
-use crate::labels::Labels;
+use crate::inbox::{Inbox, InboxNotices};
+use crate::labels::StoreLabels;
 
 /// Minimum interval at which an unchanged cluster map is passed to the consensus thread again. It is repeated
 /// because a replica may have been created since.
@@ -24,83 +24,88 @@ const REPEAT_INTERVAL: Duration = Duration::from_secs(20);
 /// The cluster that a store belongs to, and the secret with which the cluster's stores authenticate each
 /// other.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Joined {
+pub(crate) struct ClusterCredentials {
     pub(crate) cluster: ClusterId,
     pub(crate) secret: Secret,
 }
 
-type Knows = Box<dyn Fn(GroupId) -> bool + Send>;
+type CanHostGroup = Box<dyn Fn(GroupId) -> bool + Send>;
 
-pub(crate) struct Shared {
+pub(crate) struct SharedStoreState {
     pub(crate) name: &'static str,
     pub(crate) store: StoreId,
     /// The labels of the store's metrics.
-    pub(crate) labels: Labels,
+    pub(crate) labels: StoreLabels,
     pub(crate) clock: SharedClock,
     pub(crate) inbox: Inbox,
     /// Cancelled when the consensus thread has exited or is about to exit.
     pub(crate) stopped: CancellationToken,
-    pub(crate) joined: watch::Sender<Option<Joined>>,
+    pub(crate) joined: watch::Sender<Option<ClusterCredentials>>,
     /// The address of each store. A subscriber that watches one address is notified of changes to any
     /// address.
     pub(crate) addresses: watch::Sender<Arc<BTreeMap<StoreId, String>>>,
     started: Instant,
     /// When a message was last received from each of the other stores.
-    heard: Mutex<BTreeMap<StoreId, Instant>>,
+    last_message_at: Mutex<BTreeMap<StoreId, Instant>>,
     /// The address that each other store reported in its greeting.
     greeted: Mutex<BTreeMap<StoreId, String>>,
-    leaders: RwLock<Leaders>,
+    leaders: RwLock<KnownLeaders>,
     clock_offset: AtomicI64,
     /// Number of groups that are still starting.
     unchecked: AtomicUsize,
     unheard: Mutex<Vec<StoreId>>,
     /// Returns whether this store can host the given group.
-    knows: Mutex<Knows>,
-    followed: Mutex<Followed>,
+    can_host: Mutex<CanHostGroup>,
+    followed: Mutex<LastAppliedMap>,
 }
 
 #[derive(Default)]
-struct Leaders {
+struct KnownLeaders {
     /// The leader of each group on this store, according to the local replica.
     here: BTreeMap<GroupId, Option<StoreId>>,
     /// The leader of every group, according to the cluster map.
-    told: BTreeMap<GroupId, StoreId>,
+    from_map: BTreeMap<GroupId, StoreId>,
 }
 
 #[derive(Default)]
-struct Followed {
+struct LastAppliedMap {
     /// The address of each store in the last map.
     addresses: BTreeMap<StoreId, String>,
     groups: BTreeMap<GroupId, (Vec<StoreId>, Wanted)>,
     repeated_at: Option<Instant>,
 }
 
-impl Shared {
-    pub(crate) fn new(name: &'static str, store: StoreId, clock: SharedClock, knows: Knows) -> Self {
-        Shared {
+impl SharedStoreState {
+    pub(crate) fn new(
+        name: &'static str,
+        store: StoreId,
+        clock: SharedClock,
+        can_host: CanHostGroup,
+    ) -> Self {
+        SharedStoreState {
             name,
             store,
-            labels: Labels::new(name, store),
+            labels: StoreLabels::new(name, store),
             clock,
             inbox: Inbox::default(),
             stopped: CancellationToken::new(),
             joined: watch::Sender::new(None),
             addresses: watch::Sender::default(),
             started: Instant::now(),
-            heard: Mutex::default(),
+            last_message_at: Mutex::default(),
             greeted: Mutex::default(),
             leaders: RwLock::default(),
             clock_offset: AtomicI64::new(0),
             unchecked: AtomicUsize::new(0),
             unheard: Mutex::default(),
-            knows: Mutex::new(knows),
+            can_host: Mutex::new(can_host),
             followed: Mutex::default(),
         }
     }
 
     /// Wakes the consensus thread to check for work.
     pub(crate) fn wake(&self) {
-        self.inbox.tell(|notices| notices.work = true);
+        self.inbox.notify(|notices| notices.work = true);
     }
 
     pub(crate) fn unchecked(&self) -> usize {
@@ -127,8 +132,8 @@ impl Shared {
     }
 
     /// Records that a message was just received from `store`.
-    pub(crate) fn hear(&self, store: StoreId) {
-        self.heard.lock().insert(store, Instant::now());
+    pub(crate) fn record_message_from(&self, store: StoreId) {
+        self.last_message_at.lock().insert(store, Instant::now());
     }
 
     pub(crate) fn unheard(&self) -> MutexGuard<'_, Vec<StoreId>> {
@@ -141,15 +146,15 @@ impl Shared {
     /// startup.
     pub(crate) fn elsewhere(&self, store: StoreId, address: &str) -> Option<String> {
         let known = self.address(store).filter(|known| known != address)?;
-        let heard = self.heard.lock().get(&store).copied().unwrap_or(self.started);
-        (heard.elapsed() < STALE_AFTER).then_some(known)
+        let last_message_at = self.last_message_at.lock().get(&store).copied().unwrap_or(self.started);
+        (last_message_at.elapsed() < STALE_AFTER).then_some(known)
     }
 
     /// Records the address that a peer reported in its greeting. Only registry replicas use it, because they
     /// must find each other before a cluster map exists. All other stores send to the address in the map, so
     /// a copy of a store that the registry has not accepted gets no replies.
     pub(crate) fn greeted_from(&self, store: StoreId, address: &str) {
-        if self.knows.lock()(GroupId::SHUCKLE) {
+        if self.can_host.lock()(GroupId::SHUCKLE) {
             self.greeted.lock().insert(store, address.to_owned());
             self.add_addresses([(store, address.to_owned())]);
         }
@@ -177,7 +182,7 @@ impl Shared {
             return Some(leader);
         }
         // If the map lists this store as the leader, the map is out of date.
-        leaders.told.get(&group).copied().filter(|&leader| leader != self.store)
+        leaders.from_map.get(&group).copied().filter(|&leader| leader != self.store)
     }
 
     pub(crate) fn hears_leader(&self, group: GroupId) -> bool {
@@ -193,7 +198,7 @@ impl Shared {
     pub(crate) fn followed(&self, group: GroupId) -> Option<(StoreId, String)> {
         let leader = {
             let leaders = self.leaders.read();
-            leaders.here.get(&group).copied().unwrap_or_else(|| leaders.told.get(&group).copied())
+            leaders.here.get(&group).copied().unwrap_or_else(|| leaders.from_map.get(&group).copied())
         };
         leader.filter(|&leader| leader != self.store).and_then(|leader| Some((leader, self.address(leader)?)))
     }
@@ -219,8 +224,8 @@ impl Shared {
             let mut leaders = self.leaders.write();
             for (id, place) in known.clone() {
                 match place.leader {
-                    0 => leaders.told.remove(&id),
-                    leader => leaders.told.insert(id, StoreId(leader)),
+                    0 => leaders.from_map.remove(&id),
+                    leader => leaders.from_map.insert(id, StoreId(leader)),
                 };
             }
         }
@@ -232,8 +237,8 @@ impl Shared {
         let mut found = BTreeMap::new();
         let mut want = BTreeMap::new();
         for (id, place) in known {
-            let said = said_of(place);
-            if (!repeat && followed.groups.get(&id) == Some(&said)) || !self.knows.lock()(id) {
+            let said = membership_of(place);
+            if (!repeat && followed.groups.get(&id) == Some(&said)) || !self.can_host.lock()(id) {
                 continue;
             }
             if said.0.contains(&self.store) {
@@ -246,7 +251,7 @@ impl Shared {
         }
         drop(followed);
         if !found.is_empty() || !want.is_empty() {
-            self.inbox.tell(|notices: &mut Notices| {
+            self.inbox.notify(|notices: &mut InboxNotices| {
                 notices.found.extend(found);
                 notices.want.extend(want);
             });
@@ -287,7 +292,7 @@ impl Shared {
 }
 
 /// Returns a group's initial voters and its wanted membership, according to the map.
-fn said_of(place: &pb::GroupPlace) -> (Vec<StoreId>, Wanted) {
+fn membership_of(place: &pb::GroupPlace) -> (Vec<StoreId>, Wanted) {
     let stores = |ids: &[u64]| ids.iter().copied().map(StoreId).collect();
     let known = Membership {
         voters: stores(&place.voters),
@@ -303,15 +308,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_said_where_it_is_is_found_again_there_and_nowhere_else() {
-        let shared =
-            Shared::new("test", StoreId(1), SharedClock::open("absent".as_ref()), Box::new(|_| true));
+    fn discovered_address_must_match_the_greeting() {
+        let shared = SharedStoreState::new(
+            "test",
+            StoreId(1),
+            SharedClock::open("absent".as_ref()),
+            Box::new(|_| true),
+        );
         let found = |address: &str| {
             shared.found_at(vec![(StoreId(2), address.to_owned())]);
             shared.address(StoreId(2)).unwrap()
         };
         // A store may send messages before it knows its own address.
-        shared.hear(StoreId(2));
+        shared.record_message_from(StoreId(2));
         assert_eq!(found("found:1"), "found:1");
         shared.greeted_from(StoreId(2), "said:1");
         assert_eq!(found("copy:1"), "said:1");
@@ -321,9 +330,13 @@ mod tests {
     }
 
     #[test]
-    fn a_map_moves_only_stores_that_it_had_elsewhere_before() {
-        let shared =
-            Shared::new("test", StoreId(1), SharedClock::open("absent".as_ref()), Box::new(|_| true));
+    fn map_updates_only_addresses_that_changed_since_the_last_map() {
+        let shared = SharedStoreState::new(
+            "test",
+            StoreId(1),
+            SharedClock::open("absent".as_ref()),
+            Box::new(|_| true),
+        );
         let map = |address: &str, last_seen| {
             let store =
                 |id| pb::StoreInfo { id, address: address.to_owned(), last_seen, ..Default::default() };
@@ -331,7 +344,7 @@ mod tests {
         };
         let own = (StoreId(1), "own:1".to_owned());
         shared.add_addresses([own.clone(), (StoreId(2), "found:1".to_owned())]);
-        let at = |shared: &Shared| shared.address(StoreId(2)).unwrap();
+        let at = |shared: &SharedStoreState| shared.address(StoreId(2)).unwrap();
         shared.follow(&map("old:1", 0));
         assert_eq!(at(&shared), "found:1", "the registry has not heard it");
         shared.follow(&map("old:1", 5));

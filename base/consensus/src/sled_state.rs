@@ -35,16 +35,16 @@ use std::time::{Duration, Instant};
 use eggs_consensus_core::{AppliedRow, GroupCommit, GroupId, StateStore, StorageError};
 use eggs_machine::TableError;
 
-use self::cache::Cache;
+use self::cache::LeafCache;
 use self::database::Database;
-use self::group::{Group, Write};
-use self::stored::Stored;
-pub(crate) use self::view::View;
-use self::write::Plan;
+use self::group::{GroupWriteJob, SledGroup};
+use self::stored::StoredGroup;
+pub(crate) use self::view::GroupView;
+use self::write::GroupWritePlan;
 use crate::cause::is_refusal;
 use crate::crew;
-use crate::space::Space;
-use crate::workers::{self, UPKEEP, Wake};
+use crate::space::StoreSpace;
+use crate::workers::{self, MAINTENANCE, Wake};
 
 /// Number of sled databases. With several, damage to one database affects only its own groups, and the first
 /// group that is needed waits for only one database to open.
@@ -77,22 +77,22 @@ const ROWS_PER_OPERATION: usize = 12;
 const VIEW_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Data that all groups of a state share with their workers and readers.
-struct Common {
-    space: Arc<Space>,
+struct SledStateShared {
+    space: Arc<StoreSpace>,
     pages: PathBuf,
-    cache: Arc<Cache>,
+    cache: Arc<LeafCache>,
     wake: Wake,
     is_closing: AtomicBool,
     /// The first damage that a reader encountered.
     damage: OnceLock<StorageError>,
 }
 
-impl Common {
+impl SledStateShared {
     fn is_closing(&self) -> bool {
         self.is_closing.load(Ordering::Relaxed)
     }
 
-    fn goes_on(&self) -> Result<(), StorageError> {
+    fn ensure_not_closing(&self) -> Result<(), StorageError> {
         if self.is_closing() { Err(StorageError::of_state("the state is being closed")) } else { Ok(()) }
     }
 
@@ -105,7 +105,7 @@ impl Common {
 }
 
 /// The outcome of a worker's job on a group.
-enum Done {
+enum StateJobOutcome {
     Checked(Option<AppliedRow>),
     Written,
     /// The write was postponed because the disk is full or the OS rejected a file operation. Nothing was
@@ -113,14 +113,14 @@ enum Done {
     Postponed,
 }
 
-type Report = (GroupId, Result<Done, StorageError>);
+type Report = (GroupId, Result<StateJobOutcome, StorageError>);
 
 pub(crate) struct SledState {
-    common: Arc<Common>,
+    common: Arc<SledStateShared>,
     databases: Vec<Arc<Database>>,
-    groups: BTreeMap<GroupId, Group>,
+    groups: BTreeMap<GroupId, SledGroup>,
     /// An empty table, returned for groups that have not been checked.
-    nothing: View,
+    empty_view: GroupView,
     /// For each group that has not been checked yet, the numbers of the page files left by the previous run.
     files: BTreeMap<GroupId, Vec<u32>>,
     /// Groups with recent changes, ordered by the time of their first change. May still list groups that have
@@ -141,15 +141,15 @@ pub(crate) struct SledState {
 
 impl SledState {
     /// Opens `DIR/state`, without opening any of its databases yet.
-    pub(crate) fn open(space: &Arc<Space>, memory: u64, wake: Wake) -> Result<Self, StorageError> {
+    pub(crate) fn open(space: &Arc<StoreSpace>, memory: u64, wake: Wake) -> Result<Self, StorageError> {
         let directory = space.directory.join("state");
         let pages = directory.join("pages");
         let files = std::fs::create_dir_all(&pages).and_then(|()| page_files::list(&pages));
         let files = files.map_err(|error| StorageError::of_state(format!("{}: {error}", pages.display())))?;
-        let common = Arc::new(Common {
+        let common = Arc::new(SledStateShared {
             space: Arc::clone(space),
             pages,
-            cache: Cache::new((memory / 2) as usize),
+            cache: LeafCache::new((memory / 2) as usize),
             wake,
             is_closing: AtomicBool::new(false),
             damage: OnceLock::new(),
@@ -161,7 +161,7 @@ impl SledState {
             databases: (0..DATABASES).map(database).collect(),
             common,
             groups: BTreeMap::new(),
-            nothing: View::default(),
+            empty_view: GroupView::default(),
             files,
             changed: VecDeque::new(),
             due: VecDeque::new(),
@@ -276,11 +276,11 @@ impl SledState {
     fn run(
         &self,
         id: GroupId,
-        work: impl FnOnce() -> Result<Done, StorageError> + Send + 'static,
+        work: impl FnOnce() -> Result<StateJobOutcome, StorageError> + Send + 'static,
     ) -> Result<(), StorageError> {
         let reporter = self.reporter.clone();
         let wake = Arc::clone(&self.common.wake);
-        UPKEEP.run(move || {
+        MAINTENANCE.run(move || {
             let done = std::panic::catch_unwind(std::panic::AssertUnwindSafe(work));
             let done =
                 done.unwrap_or_else(|_| Err(StorageError::of_state("a worker of the state has panicked")));
@@ -294,16 +294,16 @@ impl SledState {
         group.is_busy = false;
         *if group.is_checked { &mut self.writes } else { &mut self.checks } -= 1;
         match done? {
-            Done::Checked(applied) => (group.applied, group.is_checked) = (applied, true),
-            Done::Written => {
+            StateJobOutcome::Checked(applied) => (group.applied, group.is_checked) = (applied, true),
+            StateJobOutcome::Written => {
                 self.bytes -= group.bytes();
                 let written = group.end_write();
                 self.bytes += group.bytes();
                 if written.len() > GROUP_DELETIONS_MAX {
-                    UPKEEP.run(move || drop(written))?;
+                    MAINTENANCE.run(move || drop(written))?;
                 }
             }
-            Done::Postponed => {
+            StateJobOutcome::Postponed => {
                 self.full_until = Some(Instant::now() + FULL_PAUSE);
                 self.make_due(id);
             }
@@ -341,18 +341,20 @@ impl Drop for SledState {
     }
 }
 
-impl Write {
+impl GroupWriteJob {
     /// Writes the group's changes. If `may_wait` is true, the write is postponed when the disk is full,
     /// because sled does not recover from a write that runs out of space.
-    fn run(self, may_wait: bool) -> Result<Done, StorageError> {
-        let Write { stored, changes, applied, bytes, is_tight } = self;
-        let has_room = |bytes: u64| !may_wait || stored.common.space.look().has_room(bytes, is_tight);
+    fn run(self, may_wait: bool) -> Result<StateJobOutcome, StorageError> {
+        let GroupWriteJob { stored, changes, applied, bytes, is_tight } = self;
+        let has_room = |bytes: u64| !may_wait || stored.common.space.check().has_room(bytes, is_tight);
         if let Some(applied) = applied {
             if !has_room(bytes as u64) {
-                return Ok(Done::Postponed);
+                return Ok(StateJobOutcome::Postponed);
             }
-            match Plan::new(&stored, &changes, &has_room) {
-                Err(error) if may_wait && is_refusal(&error.to_string()) => return Ok(Done::Postponed),
+            match GroupWritePlan::new(&stored, &changes, &has_room) {
+                Err(error) if may_wait && is_refusal(&error.to_string()) => {
+                    return Ok(StateJobOutcome::Postponed);
+                }
                 plan => plan?.carry_out(&applied)?,
             }
         }
@@ -363,19 +365,19 @@ impl Write {
             compacted => compacted?,
         }
         stored.database.shrink_if_worth(is_tight);
-        Ok(Done::Written)
+        Ok(StateJobOutcome::Written)
     }
 }
 
 impl StateStore for SledState {
-    type Table = View;
+    type Table = GroupView;
 
     fn check(&mut self, id: GroupId) -> Result<(), StorageError> {
         if self.groups.contains_key(&id) {
             return Ok(());
         }
         let database = &self.databases[usize::from(id.0 % DATABASES)];
-        let mut group = Group::new(Stored::new(id, &self.common, database));
+        let mut group = SledGroup::new(StoredGroup::new(id, &self.common, database));
         let files = self.files.remove(&id).unwrap_or_default();
         // A new group is ready at once, so that its replica can answer the message that it is made for.
         if files.is_empty() && database.opens_quickly() {
@@ -385,7 +387,7 @@ impl StateStore for SledState {
         }
         if !group.is_checked {
             let stored = Arc::clone(&group.stored);
-            self.run(id, move || check::check(&stored, &files).map(Done::Checked))?;
+            self.run(id, move || check::check(&stored, &files).map(StateJobOutcome::Checked))?;
             group.is_busy = true;
             self.checks += 1;
         }
@@ -401,8 +403,8 @@ impl StateStore for SledState {
         self.takes_much_of(group, self.bytes_max)
     }
 
-    fn table(&self, group: GroupId) -> &View {
-        self.groups.get(&group).filter(|group| group.is_checked).map_or(&self.nothing, |group| &group.view)
+    fn table(&self, group: GroupId) -> &GroupView {
+        self.groups.get(&group).filter(|group| group.is_checked).map_or(&self.empty_view, |group| &group.view)
     }
 
     fn applied(&self, group: GroupId) -> Result<Option<AppliedRow>, StorageError> {

@@ -30,14 +30,14 @@ use eggs_consensus_core::{GroupId, Piece, SnapshotMeta, SnapshotStore, StorageEr
 use eggs_machine::Row;
 use parking_lot::Mutex;
 
-use self::writing::{SnapshotWriter, Writing};
+use self::writing::{SnapshotWriter, SnapshotsInProgress};
 use crate::cause::is_refusal;
 use crate::directories::sync_directory;
-use crate::space::{Space, bytes_below};
+use crate::space::{StoreSpace, bytes_below};
 use crate::workers::{self, Wake};
 
 /// The log position of a snapshot, as (index, term).
-type At = (u64, u64);
+type SnapshotPosition = (u64, u64);
 type Helper<R> = JoinHandle<Result<R, StorageError>>;
 
 /// An incoming snapshot counts as freeing space if it is no larger than this, or no larger than the snapshot
@@ -46,15 +46,15 @@ const SMALL_BYTES: u64 = 1 << 20;
 
 pub(crate) struct SnapshotFiles {
     directory: PathBuf,
-    space: Arc<Space>,
-    writing: Writing,
+    space: Arc<StoreSpace>,
+    writing: SnapshotsInProgress,
     /// The incoming file that is being appended to.
     receiving: Option<(PathBuf, File)>,
-    installing: Option<(GroupId, At, Helper<SnapshotMeta>)>,
+    installing: Option<(GroupId, SnapshotPosition, Helper<SnapshotMeta>)>,
 }
 
 impl SnapshotFiles {
-    pub(crate) fn open(directory: PathBuf, space: Arc<Space>) -> Result<Self, StorageError> {
+    pub(crate) fn open(directory: PathBuf, space: Arc<StoreSpace>) -> Result<Self, StorageError> {
         fs::create_dir_all(&directory).map_err(|error| failed(&directory, &error))?;
         if let Some(parent) = directory.parent() {
             sync_directory(parent)?;
@@ -62,7 +62,7 @@ impl SnapshotFiles {
         let files = SnapshotFiles {
             directory,
             space,
-            writing: Writing::new(Arc::new(|| {})),
+            writing: SnapshotsInProgress::new(Arc::new(|| {})),
             receiving: None,
             installing: None,
         };
@@ -75,7 +75,7 @@ impl SnapshotFiles {
 
     /// Sets the callback that is invoked when a snapshot has been taken.
     pub(crate) fn waking(mut self, wake: Wake) -> Self {
-        self.writing = Writing::new(wake);
+        self.writing = SnapshotsInProgress::new(wake);
         self
     }
 
@@ -102,7 +102,7 @@ impl SnapshotFiles {
         snapshot_path(&self.directory, group)
     }
 
-    fn incoming_path(&self, group: GroupId, (index, term): At) -> PathBuf {
+    fn incoming_path(&self, group: GroupId, (index, term): SnapshotPosition) -> PathBuf {
         self.directory.join(format!("{:05}.{term}-{index}.incoming", group.0))
     }
 
@@ -110,12 +110,16 @@ impl SnapshotFiles {
     pub(crate) fn verified(&self, group: GroupId) -> Result<Option<SnapshotMeta>, StorageError> {
         let path = self.path(group);
         let (Some(meta), Some(file)) = (self.latest(group)?, open_existing(&path)?) else { return Ok(None) };
-        whole(group, (meta.index, meta.term), &path, &file).map(Some)
+        verify_snapshot(group, (meta.index, meta.term), &path, &file).map(Some)
     }
 
     /// Removes a group's incoming snapshot files, except the file for `except`.
-    fn remove_incoming(&mut self, group: GroupId, but: Option<At>) -> Result<(), StorageError> {
-        let keep = but.map(|at| self.incoming_path(group, at));
+    fn remove_incoming(
+        &mut self,
+        group: GroupId,
+        except: Option<SnapshotPosition>,
+    ) -> Result<(), StorageError> {
+        let keep = except.map(|at| self.incoming_path(group, at));
         let prefix = format!("{:05}.", group.0);
         let io_error = |error: io::Error| failed(&self.directory, &error);
         for entry in fs::read_dir(&self.directory).map_err(io_error)? {
@@ -178,7 +182,7 @@ impl SnapshotStore for SnapshotFiles {
         let path = self.path(group);
         let Some(file) = open_existing(&path)? else { return Ok(None) };
         let meta = format::read_meta(&path, &file);
-        if meta.as_ref().is_err_and(StorageError::is_damage) && cut(group, &path, &file)? {
+        if meta.as_ref().is_err_and(StorageError::is_damage) && truncate_after_end(group, &path, &file)? {
             return format::read_meta(&path, &file).map(Some);
         }
         meta.map(Some)
@@ -215,7 +219,7 @@ impl SnapshotStore for SnapshotFiles {
     fn piece(
         &self,
         group: GroupId,
-        (index, term): At,
+        (index, term): SnapshotPosition,
         offset: u64,
         max: usize,
     ) -> Result<Option<Piece>, StorageError> {
@@ -233,7 +237,7 @@ impl SnapshotStore for SnapshotFiles {
         Ok(Some(Piece { bytes: Bytes::from(bytes), total }))
     }
 
-    fn received(&self, group: GroupId, at: At) -> Result<u64, StorageError> {
+    fn received(&self, group: GroupId, at: SnapshotPosition) -> Result<u64, StorageError> {
         let path = self.incoming_path(group, at);
         match fs::metadata(&path) {
             Ok(metadata) => Ok(metadata.len()),
@@ -242,7 +246,13 @@ impl SnapshotStore for SnapshotFiles {
         }
     }
 
-    fn receive(&mut self, group: GroupId, at: At, offset: u64, bytes: &[u8]) -> Result<(), StorageError> {
+    fn receive(
+        &mut self,
+        group: GroupId,
+        at: SnapshotPosition,
+        offset: u64,
+        bytes: &[u8],
+    ) -> Result<(), StorageError> {
         let path = self.incoming_path(group, at);
         let io_error = |error: io::Error| failed(&path, &error);
         // Remove old incoming files before checking for space, because a partly received older snapshot may
@@ -255,20 +265,20 @@ impl SnapshotStore for SnapshotFiles {
         // only from a snapshot.
         let more = bytes.len() as u64;
         let replaced = bytes_below(&self.path(group)).max(SMALL_BYTES);
-        if !self.space.look().has_room(more, offset.saturating_add(more) <= replaced) {
+        if !self.space.check().has_room(more, offset.saturating_add(more) <= replaced) {
             return Err(StorageError::new("no room for a snapshot"));
         }
         if self.receiving.as_ref().is_none_or(|(of, _)| *of != path) {
             let file = OpenOptions::new().append(true).create(offset == 0).open(&path);
             match file {
                 Ok(file) => self.receiving = Some((path.clone(), file)),
-                Err(error) if error.kind() == ErrorKind::NotFound => return Err(not_the_next()),
+                Err(error) if error.kind() == ErrorKind::NotFound => return Err(out_of_order_piece()),
                 Err(error) => return Err(io_error(error)),
             }
         }
-        let Some((_, file)) = &mut self.receiving else { return Err(not_the_next()) };
+        let Some((_, file)) = &mut self.receiving else { return Err(out_of_order_piece()) };
         if file.metadata().map_err(io_error)?.len() != offset {
-            return Err(not_the_next());
+            return Err(out_of_order_piece());
         }
         if let Err(error) = file.write_all(bytes) {
             // Do not leave a partly written piece behind, for example when the disk is full.
@@ -278,7 +288,11 @@ impl SnapshotStore for SnapshotFiles {
         Ok(())
     }
 
-    fn install(&mut self, group: GroupId, at: At) -> Result<Option<SnapshotMeta>, StorageError> {
+    fn install(
+        &mut self,
+        group: GroupId,
+        at: SnapshotPosition,
+    ) -> Result<Option<SnapshotMeta>, StorageError> {
         match self.installing.take() {
             Some((of, of_at, installing)) if !installing.is_finished() => {
                 self.installing = Some((of, of_at, installing));
@@ -321,7 +335,7 @@ impl SnapshotStore for SnapshotFiles {
 
 /// Returns the error for a snapshot piece that arrives out of order. The data received so far can be fetched
 /// again.
-fn not_the_next() -> StorageError {
+fn out_of_order_piece() -> StorageError {
     StorageError::of_state("a piece of a snapshot that does not follow the one before")
 }
 
@@ -338,7 +352,7 @@ fn helper<R: Send + 'static>(
 
 /// Truncates any bytes after the end of a snapshot, and returns whether there were any. Earlier versions
 /// could write the remainder of another snapshot there, after that snapshot had run out of space.
-fn cut(group: GroupId, path: &Path, file: &File) -> Result<bool, StorageError> {
+fn truncate_after_end(group: GroupId, path: &Path, file: &File) -> Result<bool, StorageError> {
     let Some(end) = format::end(path, file, group) else { return Ok(false) };
     let io_error = |error: io::Error| failed(path, &error);
     if end >= file.metadata().map_err(io_error)?.len() {
@@ -352,13 +366,13 @@ fn cut(group: GroupId, path: &Path, file: &File) -> Result<bool, StorageError> {
 
 fn install(
     group: GroupId,
-    at: At,
+    at: SnapshotPosition,
     from: &Path,
     to: &Path,
     directory: &Path,
 ) -> Result<SnapshotMeta, StorageError> {
     let file = File::open(from).map_err(|error| failed(from, &error))?;
-    match whole(group, at, from, &file) {
+    match verify_snapshot(group, at, from, &file) {
         Ok(meta) => {
             file.sync_all().map_err(|error| failed(from, &error))?;
             move_into_place(&meta, from, to)?;
@@ -376,7 +390,12 @@ fn install(
 }
 
 /// Verifies every byte of a snapshot file, and returns its metadata.
-fn whole(group: GroupId, at: At, path: &Path, file: &File) -> Result<SnapshotMeta, StorageError> {
+fn verify_snapshot(
+    group: GroupId,
+    at: SnapshotPosition,
+    path: &Path,
+    file: &File,
+) -> Result<SnapshotMeta, StorageError> {
     let meta = format::read_meta(path, file)?;
     if (meta.index, meta.term) != at {
         return Err(damaged(path, "it is of another index"));

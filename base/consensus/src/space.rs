@@ -17,10 +17,10 @@ use eggs_consensus_core::space::Disk;
 use eggs_daemon::directory::free_and_capacity;
 use rustix::fs::{FallocateFlags, fallocate};
 
-use crate::labels::Labels;
+use crate::labels::StoreLabels;
 
 #[derive(Debug, Default)]
-pub(crate) struct Space {
+pub(crate) struct StoreSpace {
     pub(crate) directory: PathBuf,
     is_full: AtomicBool,
     /// Size of the ballast at the last measurement. `stored` is the size of the other files.
@@ -30,9 +30,9 @@ pub(crate) struct Space {
     repairs: AtomicU64,
 }
 
-impl Space {
-    pub(crate) fn new(directory: &Path) -> Arc<Space> {
-        Arc::new(Space { directory: directory.to_owned(), ..Space::default() })
+impl StoreSpace {
+    pub(crate) fn new(directory: &Path) -> Arc<StoreSpace> {
+        Arc::new(StoreSpace { directory: directory.to_owned(), ..StoreSpace::default() })
     }
 
     /// Returns whether the disk is so full that the store rejects requests that add data.
@@ -44,7 +44,7 @@ impl Space {
         self.repairs.fetch_add(1, Relaxed);
     }
 
-    pub(crate) fn record_metrics(&self, labels: &Labels) {
+    pub(crate) fn record_metrics(&self, labels: &StoreLabels) {
         metrics::counter!("eggs_consensus_state_repairs_total", labels.iter())
             .absolute(self.repairs.load(Relaxed));
         let Ok((free, capacity)) = free_and_capacity(&self.directory) else { return };
@@ -53,12 +53,12 @@ impl Space {
     }
 
     /// Queries the free space, which takes microseconds, and releases the ballast if too little is left.
-    pub(crate) fn look(&self) -> Disk {
+    pub(crate) fn check(&self) -> Disk {
         let (free, capacity) = free_and_capacity(&self.directory).unwrap_or((u64::MAX, u64::MAX));
         let free = free.saturating_add(self.held.load(Relaxed));
         let disk = Disk { capacity, free, stored: self.stored.load(Relaxed) };
         if disk.is_full(false) {
-            self.run_out();
+            self.mark_full();
         }
         disk
     }
@@ -69,7 +69,7 @@ impl Space {
         let ballast = self.directory.join("ballast");
         self.held.store(bytes_below(&ballast), Relaxed);
         self.stored.store(bytes_below(&self.directory).saturating_sub(self.held.load(Relaxed)), Relaxed);
-        let disk = self.look();
+        let disk = self.check();
         if disk.is_full(self.is_full()) {
             return disk;
         }
@@ -77,7 +77,7 @@ impl Space {
         self.held.store(bytes_below(&ballast), Relaxed);
         if held.is_err_and(|error| matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded))
         {
-            self.run_out();
+            self.mark_full();
         } else if self.is_full.swap(false, Relaxed) {
             tracing::info!(path = %self.directory.display(), "the disk has room again");
         }
@@ -86,7 +86,7 @@ impl Space {
 
     /// Marks the disk as full and releases the ballast, until [`StoreSpace::measure`] finds enough free space
     /// for it again.
-    pub(crate) fn run_out(&self) {
+    pub(crate) fn mark_full(&self) {
         if self.held.swap(0, Relaxed) > 0 {
             // If the removal fails, the next measurement finds the ballast again.
             let _ = fs::remove_file(self.directory.join("ballast"));

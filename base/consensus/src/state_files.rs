@@ -8,11 +8,11 @@ use std::path::{Path, PathBuf};
 use eggs_consensus_core::StorageError;
 
 use crate::directories::{io_failed, remove_directory, sync_directory};
-use crate::space::{Space, bytes_below};
+use crate::space::{StoreSpace, bytes_below};
 
 /// Moves a damaged part of the state aside. Only the most recent one is kept, as `state.damaged`, for
 /// diagnosis. The log and the snapshots contain all of its data.
-pub(crate) fn put_aside(space: &Space, damaged: &Path) -> Result<(), StorageError> {
+pub(crate) fn put_aside(space: &StoreSpace, damaged: &Path) -> Result<(), StorageError> {
     /// Serializes the moves, because workers may find several damaged parts concurrently.
     static ONE_AT_A_TIME: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
     space.count_repair();
@@ -22,7 +22,7 @@ pub(crate) fn put_aside(space: &Space, damaged: &Path) -> Result<(), StorageErro
         remove_any(&former).map_err(|error| io_failed(&former, &error))?;
     }
     fs::rename(damaged, directory.join("state.damaged")).map_err(|error| io_failed(damaged, &error))?;
-    make_room(space);
+    remove_damaged_if_low_on_space(space);
     sync_directory(directory)
 }
 
@@ -50,9 +50,9 @@ pub(crate) fn remove_former_layout(directory: &Path) -> io::Result<()> {
 
 /// Removes a damaged state that was moved aside if the disk is nearly full, or lacks the space for two more
 /// states of that size: one that is being rebuilt, and one to spare.
-pub(crate) fn make_room(space: &Space) {
+pub(crate) fn remove_damaged_if_low_on_space(space: &StoreSpace) {
     for aside in put_aside_before(&space.directory).unwrap_or_default() {
-        let disk = space.look();
+        let disk = space.check();
         if disk.is_tight() || disk.free < 2 * bytes_below(&aside) {
             let error = remove_any(&aside).err().map(tracing::field::display);
             tracing::warn!(path = %aside.display(), error, "the disk is almost full: removing the damaged state that was put aside");
@@ -107,13 +107,13 @@ mod tests {
         let directory = directory.path();
         // The first two directories simulate leftovers from earlier versions.
         make(directory, "state.damaged/db state.damaged.2/db state/1/db");
-        put_aside(&Space::new(directory), &directory.join("state/1")).unwrap();
+        put_aside(&StoreSpace::new(directory), &directory.join("state/1")).unwrap();
         assert_eq!(names(directory), ["state", "state.damaged"]);
         assert!(fs::read_to_string(directory.join("state.damaged/db")).unwrap().ends_with("state/1/db"));
     }
 
     #[test]
-    fn only_what_earlier_versions_wrote_is_removed() {
+    fn removing_the_old_layout_keeps_current_files() {
         let directory = tempfile::tempdir().unwrap();
         let directory = directory.path();
         make(directory, "state/db state/conf state/blobs/1 state/snap.00 state.1/db state.clean state.rows");

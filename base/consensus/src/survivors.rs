@@ -7,12 +7,12 @@ use eggs_consensus_core::{GroupId, LogStore, Survivor, go_on_alone};
 use eggs_proto::StoreId;
 
 use crate::error::ConsensusError;
-use crate::labels::Labels;
+use crate::labels::StoreLabels;
 use crate::last_run;
 use crate::log_files::LogFiles;
 use crate::open::{Options, failed};
 use crate::snapshot_files::SnapshotFiles;
-use crate::space::Space;
+use crate::space::StoreSpace;
 
 /// How to continue the groups whose only remaining copy is on this store.
 #[derive(Debug, Clone, Copy)]
@@ -43,9 +43,9 @@ fn read(options: &Options, alone: Option<&Alone<'_>>) -> Result<Vec<Survivor>, C
     if !readable {
         last_run::read_from_disk(directory).map_err(failed)?;
     }
-    let log = LogFiles::open(directory, Labels::new(options.name, options.store), readable)?;
+    let log = LogFiles::open(directory, StoreLabels::new(options.name, options.store), readable)?;
     let snapshots =
-        SnapshotFiles::open(directory.join("snapshots"), Space::new(directory)).map_err(failed)?;
+        SnapshotFiles::open(directory.join("snapshots"), StoreSpace::new(directory)).map_err(failed)?;
     let mut survivors = Vec::new();
     for group in log.groups().map_err(failed)? {
         survivors.extend(Survivor::read(&log, &snapshots, group).map_err(failed)?);

@@ -19,7 +19,7 @@ mod outgoing;
 mod stream;
 
 pub use incoming::{PeerHandler, peer_streams};
-pub(crate) use outgoing::Outbox;
+pub(crate) use outgoing::PeerOutbox;
 
 use eggs_consensus_core::PeerMessage;
 

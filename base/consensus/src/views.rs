@@ -10,52 +10,52 @@ use eggs_machine::Table;
 use tokio::sync::oneshot;
 
 use crate::error::ConsensusError;
-use crate::sled_state::View;
+use crate::sled_state::GroupView;
 use crate::workers::READ;
 
 /// Provides the tables that [`Views`] exposes.
-pub(crate) trait Look {
+pub(crate) trait GroupTables {
     fn led(&self, group: GroupId) -> Option<&dyn Table>;
     fn local(&self, group: GroupId) -> Option<&dyn Table>;
     fn is_idle(&self, group: GroupId) -> bool;
-    fn keep(&self, group: GroupId) -> Option<Kept>;
+    fn keep(&self, group: GroupId) -> Option<KeptView>;
 }
 
 /// Gives a read access to the state of this store's groups. Valid only during that read.
 pub struct Views<'a> {
-    look: &'a dyn Look,
+    tables: &'a dyn GroupTables,
     /// The groups led by this store that the read has accessed.
-    pub(crate) asked: RefCell<BTreeSet<GroupId>>,
+    pub(crate) accessed: RefCell<BTreeSet<GroupId>>,
 }
 
 impl<'a> Views<'a> {
-    pub(crate) fn new(look: &'a dyn Look) -> Self {
-        Views { look, asked: RefCell::default() }
+    pub(crate) fn new(tables: &'a dyn GroupTables) -> Self {
+        Views { tables, accessed: RefCell::default() }
     }
 
     /// Returns the state of a group, or `None` if this store does not lead it.
     pub fn get(&self, group: GroupId) -> Option<&'a dyn Table> {
-        let table = self.look.led(group)?;
-        self.asked.borrow_mut().insert(group);
+        let table = self.tables.led(group)?;
+        self.accessed.borrow_mut().insert(group);
         Some(table)
     }
 
     /// Returns the applied state of the local replica, whether or not it is the leader. Returns `None` if
     /// there is no replica, or if it is waiting for its first snapshot.
     pub fn local(&self, group: GroupId) -> Option<&'a dyn Table> {
-        self.look.local(group)
+        self.tables.local(group)
     }
 
     /// Returns whether the local replica has applied all of its entries, including those that it has just
     /// proposed.
     pub fn is_idle(&self, group: GroupId) -> bool {
-        self.look.is_idle(group)
+        self.tables.is_idle(group)
     }
 
     /// Captures the current state of a replica, for a long read on another thread. The captured state has the
     /// same consistency guarantee as the read that captures it.
-    pub fn keep(&self, group: GroupId) -> Option<Kept> {
-        self.look.keep(group)
+    pub fn keep(&self, group: GroupId) -> Option<KeptView> {
+        self.tables.keep(group)
     }
 }
 
@@ -67,23 +67,23 @@ impl fmt::Debug for Views<'_> {
 
 /// The state of one group at the time of [`Views::keep`]. The group's later changes stay in memory while this
 /// value exists.
-pub struct Kept {
+pub struct KeptView {
     group: GroupId,
-    view: View,
+    view: GroupView,
     is_led: bool,
     /// Whether the read has requested something that this single-group view cannot provide.
     is_lacking: Cell<bool>,
 }
 
-impl fmt::Debug for Kept {
+impl fmt::Debug for KeptView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Kept").field("group", &self.group).finish_non_exhaustive()
     }
 }
 
-impl Kept {
-    pub(crate) fn new(group: GroupId, view: View, is_led: bool) -> Kept {
-        Kept { group, view, is_led, is_lacking: Cell::new(false) }
+impl KeptView {
+    pub(crate) fn new(group: GroupId, view: GroupView, is_led: bool) -> KeptView {
+        KeptView { group, view, is_led, is_lacking: Cell::new(false) }
     }
 
     /// Runs `read` on a worker. Returns `None` if it tried to access another group, in which case it must run
@@ -104,7 +104,7 @@ impl Kept {
     }
 }
 
-impl Look for Kept {
+impl GroupTables for KeptView {
     fn led(&self, group: GroupId) -> Option<&dyn Table> {
         self.local(group).filter(|_| self.is_led)
     }
@@ -119,7 +119,7 @@ impl Look for Kept {
         false
     }
 
-    fn keep(&self, _: GroupId) -> Option<Kept> {
+    fn keep(&self, _: GroupId) -> Option<KeptView> {
         self.is_lacking.set(true);
         None
     }

@@ -49,7 +49,7 @@ pub(crate) fn cores() -> usize {
 }
 
 /// A pool of worker threads for one kind of job. Jobs are started in FIFO order.
-pub(crate) struct Pool {
+pub(crate) struct MetaWorkerPool {
     name: &'static str,
     threads_per_core: usize,
     niceness: i32,
@@ -58,16 +58,16 @@ pub(crate) struct Pool {
 }
 
 /// Applies long runs of commands.
-pub(crate) static APPLY: Pool = Pool::new("meta-apply", 1, BULK_NICENESS);
+pub(crate) static APPLY: MetaWorkerPool = MetaWorkerPool::new("meta-apply", 1, BULK_NICENESS);
 /// Runs listings and other long reads, which may wait for the disk.
-pub(crate) static READ: Pool = Pool::new("meta-read", 2, 0);
+pub(crate) static READ: MetaWorkerPool = MetaWorkerPool::new("meta-read", 2, 0);
 /// Checks and writes states, and takes snapshots. Each kind of job has its own concurrency limit, so the
 /// pool's thread limit is rarely reached.
-pub(crate) static UPKEEP: Pool = Pool::new("meta-upkeep", 8, BULK_NICENESS);
+pub(crate) static MAINTENANCE: MetaWorkerPool = MetaWorkerPool::new("meta-upkeep", 8, BULK_NICENESS);
 
-impl Pool {
-    const fn new(name: &'static str, threads_per_core: usize, niceness: i32) -> Pool {
-        Pool { name, threads_per_core, niceness, runtime: OnceLock::new() }
+impl MetaWorkerPool {
+    const fn new(name: &'static str, threads_per_core: usize, niceness: i32) -> MetaWorkerPool {
+        MetaWorkerPool { name, threads_per_core, niceness, runtime: OnceLock::new() }
     }
 
     pub(crate) fn run(&self, work: impl FnOnce() + Send + 'static) -> Result<(), StorageError> {

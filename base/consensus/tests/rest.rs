@@ -18,7 +18,7 @@ use eggs_consensus_core::TICK;
 const WAKE_UPS_MAX: f64 = 15.0;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn groups_at_rest_cost_almost_nothing() {
+async fn idle_groups_cause_few_wake_ups() {
     let groups: Vec<GroupId> = (0..256).map(GroupId).collect();
     let mut cluster = Cluster::start_with(3, &groups).await;
     eventually("all sleep", async || {
@@ -30,7 +30,7 @@ async fn groups_at_rest_cost_almost_nothing() {
     })
     .await;
     // A thread that spins never wakes, so the count below would miss it.
-    let running = || of_threads("State:").values().filter(|state| state.starts_with('R')).count();
+    let running = || thread_status_field("State:").values().filter(|state| state.starts_with('R')).count();
     eventually("only this thread runs", async || running() == 1).await;
     // Wait for one quiet second, because at first the state is still being written to files, and on a busy
     // machine a late heartbeat wakes groups. Stores that fail to go idle never have a quiet second.
@@ -50,12 +50,12 @@ async fn groups_at_rest_cost_almost_nothing() {
 
 /// Returns the number of voluntary context switches of each thread.
 fn wake_ups() -> BTreeMap<PathBuf, u64> {
-    let counts = of_threads("voluntary_ctxt_switches:").into_iter();
+    let counts = thread_status_field("voluntary_ctxt_switches:").into_iter();
     counts.map(|(thread, count)| (thread, count.parse().unwrap())).collect()
 }
 
 /// Returns one field of the `/proc` status of each thread in this process.
-fn of_threads(field: &str) -> BTreeMap<PathBuf, String> {
+fn thread_status_field(field: &str) -> BTreeMap<PathBuf, String> {
     let read = |thread: PathBuf| {
         let status = fs::read_to_string(thread.join("status")).ok()?;
         Some((thread, status.lines().find_map(|line| line.strip_prefix(field))?.trim().to_owned()))

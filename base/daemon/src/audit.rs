@@ -46,7 +46,7 @@ impl fmt::Display for Object {
                 write!(f, "{} in directory {}", String::from_utf8_lossy(name), InodeId(*directory))
             }
             Object::Inode(kind, inode) => write!(f, "{kind} {}", InodeId(*inode)),
-            Object::Other(words) => f.write_str(words),
+            Object::Other(user_and_role) => f.write_str(user_and_role),
         }
     }
 }
@@ -62,7 +62,7 @@ pub fn changed(caller: &Caller, has_secret: bool, operation: &str, object: &str)
 
 /// Returns the user and the role under which a change is logged.
 pub fn sender(caller: &Caller, has_secret: bool) -> (&str, &'static str) {
-    if has_secret { BY_SECRET } else { words(caller) }
+    if has_secret { BY_SECRET } else { user_and_role(caller) }
 }
 
 /// Logs a denied request. Repeated denials of the same caller are rate-limited.
@@ -72,12 +72,12 @@ pub fn refused(caller: &Caller, operation: &str, object: &str) {
 
 /// Logs a denied request, calling `object` only if the rate limit allows the line.
 fn refused_about(caller: &Caller, operation: &str, object: impl FnOnce() -> String) {
-    let (user, role) = words(caller);
+    let (user, role) = user_and_role(caller);
     if is_due(&mut REFUSED.lock(), user, Instant::now()) {
         let object = object();
         // Truncate both strings, because unauthenticated clients control them.
         let operation = shortened(operation);
-        let object = cut(&object);
+        let object = truncate_object(&object);
         tracing::warn!(target: "audit", user, role, operation, object, "audit: refused");
     }
 }
@@ -121,7 +121,7 @@ pub fn all<T: fmt::Display>(objects: &[T]) -> String {
 
 /// Truncates `text` to the length allowed for a denial. Control characters are kept, because the log escapes
 /// them, so an object is written in the same way in a denial as in a change.
-fn cut(text: &str) -> &str {
+fn truncate_object(text: &str) -> &str {
     let mut length = 0;
     let end = text.char_indices().find(|(_, character)| {
         length += character.escape_debug().count();
@@ -130,7 +130,7 @@ fn cut(text: &str) -> &str {
     end.map_or(text, |(end, _)| &text[..end])
 }
 
-fn words(caller: &Caller) -> (&str, &'static str) {
+fn user_and_role(caller: &Caller) -> (&str, &'static str) {
     match caller {
         Caller::Anybody => ("anybody", "none"),
         Caller::Known { role: Role::Daemon, .. } => BY_SECRET,
@@ -153,25 +153,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_names_a_few_objects() {
+    fn log_line_lists_a_limited_number_of_objects() {
         let objects: Vec<String> = (1..=10).map(|n| n.to_string()).collect();
         assert_eq!(all(&objects[..2]), "1, 2");
         assert_eq!(all(&objects), "1, 2, 3, 4, 5, 6, 7, 8 and 2 more");
     }
 
     #[test]
-    fn objects_are_named_in_words() {
+    fn objects_are_formatted_as_readable_text() {
         assert_eq!(entry(1, b"a").to_string(), "a in directory 0x0000000000000001");
         assert_eq!(path(1, &["a", "b"]).to_string(), "a/b in directory 0x0000000000000001");
         assert_eq!(Object::Inode("file", 2).to_string(), "file 0x0000000000000002");
     }
 
     #[test]
-    fn a_refusal_names_its_object_as_a_change_does_but_not_at_any_length() {
-        assert_eq!(cut("a\nb in directory"), "a\nb in directory");
-        assert_eq!(cut(&"é".repeat(1000)), "é".repeat(REFUSED_CHARACTERS_MAX));
+    fn denied_object_is_truncated_but_keeps_control_characters() {
+        assert_eq!(truncate_object("a\nb in directory"), "a\nb in directory");
+        assert_eq!(truncate_object(&"é".repeat(1000)), "é".repeat(REFUSED_CHARACTERS_MAX));
         // Each newline takes two characters in the log, because it is escaped.
-        assert_eq!(cut(&"\n".repeat(1000)), "\n".repeat(REFUSED_CHARACTERS_MAX / 2));
+        assert_eq!(truncate_object(&"\n".repeat(1000)), "\n".repeat(REFUSED_CHARACTERS_MAX / 2));
     }
 
     #[test]

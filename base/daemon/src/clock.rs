@@ -3,7 +3,7 @@
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use eggs_proto::Time;
-use eggs_proto::clock::Reading;
+use eggs_proto::clock::ClockReading;
 
 /// Returns the wall clock time, or 1 ns after the epoch if the clock is set to an earlier time.
 pub fn wall() -> Time {
@@ -12,8 +12,8 @@ pub fn wall() -> Time {
 }
 
 /// Reads the host's wall clock and steady clock, for a [`GuardedClock`](eggs_proto::clock::GuardedClock).
-pub fn reading() -> Reading {
-    Reading { wall: wall(), steady: eggs_wire::boot_time() }
+pub fn reading() -> ClockReading {
+    ClockReading { wall: wall(), steady: eggs_wire::boot_time() }
 }
 
 /// A monotonic clock for timers and ages. It starts at the wall clock time and then advances steadily,

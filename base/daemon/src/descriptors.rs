@@ -5,7 +5,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// A descriptor limit below this value causes a warning, because a daemon with many disks or clients needs
 /// more.
-const FEW: usize = 4096;
+const LOW_DESCRIPTOR_LIMIT: usize = 4096;
 
 /// Raises this process's soft limit on open files to the hard limit. The low soft limit exists to protect
 /// programs that use `select(2)`, which EggsFS does not use.
@@ -16,7 +16,7 @@ pub fn raise_limit() {
     {
         tracing::warn!(%error, "the limit of open files stays as it is");
     }
-    if limit() < FEW {
+    if limit() < LOW_DESCRIPTOR_LIMIT {
         tracing::warn!(
             limit = limit(),
             "few files can be open at once: raise the hard limit (ulimit -Hn, LimitNOFILE=)"
@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_soft_limit_becomes_the_hard_one() {
+    fn soft_limit_is_raised_to_hard_limit() {
         let hard = getrlimit(Resource::Nofile).maximum;
         let low = Rlimit { current: Some(hard.unwrap_or(4096).min(200)), maximum: hard };
         setrlimit(Resource::Nofile, low).unwrap();

@@ -9,7 +9,7 @@ mod kernel;
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use kernel::Kernel;
+use kernel::KernelDeviceInfo;
 
 /// Path of the kernel's boot id, which differs between machines. Unlike `/etc/machine-id`, it is the same in
 /// all containers on one machine.
@@ -18,7 +18,7 @@ const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 /// The storage behind a directory. Each set holds exactly one name, except on a mergerfs. The default value
 /// stands for unknown storage, which is shared with no other disk.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Storage {
+pub struct BackingStorage {
     /// The contents of [`BOOT_ID`]. The names below are unique only within one boot.
     boot: Option<String>,
     /// The physical drives.
@@ -29,11 +29,11 @@ pub struct Storage {
     pools: BTreeSet<String>,
 }
 
-impl Storage {
+impl BackingStorage {
     /// Asks the kernel for the storage behind `path`. Blocks if the file system hangs.
-    pub fn of(path: &Path) -> Storage {
-        let storage = Kernel::new(Path::new("/")).storage_of(path).unwrap_or_default();
-        Storage { boot: std::fs::read_to_string(BOOT_ID).ok(), ..storage }
+    pub fn of(path: &Path) -> BackingStorage {
+        let storage = KernelDeviceInfo::new(Path::new("/")).storage_of(path).unwrap_or_default();
+        BackingStorage { boot: std::fs::read_to_string(BOOT_ID).ok(), ..storage }
     }
 
     /// Returns a number that identifies the physical device, or 0 if the device is unknown. The number is the
@@ -52,14 +52,14 @@ impl Storage {
 
 /// Returns the [`BackingStorage::device`] of a path.
 pub fn of(path: &Path) -> u64 {
-    Storage::of(path).device()
+    BackingStorage::of(path).device()
 }
 
 /// A disk of this process, as an argument of [`shares`].
 #[derive(Debug, Clone)]
 pub struct Tenant {
     /// The last known storage of the disk.
-    pub storage: Storage,
+    pub storage: BackingStorage,
     /// Whether the disk is open. A disk that is not open still counts as being on its drive, but gets no
     /// share of the space.
     pub is_open: bool,
@@ -67,7 +67,7 @@ pub struct Tenant {
 
 /// One disk's part of the storage that it shares with others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Share {
+pub struct DiskSpaceShare {
     /// Like [`BackingStorage::device`], but also equal for all disks that a mergerfs connects.
     pub device: u64,
     /// Identifies the pool that provides the free space, in the same way as `device` identifies the device.
@@ -77,7 +77,7 @@ pub struct Share {
     pool_tenants: u64,
 }
 
-impl Share {
+impl DiskSpaceShare {
     /// Returns the disk's share of the free space that its file system reports.
     pub fn free_bytes(self, free_bytes: u64) -> u64 {
         free_bytes / self.pool_tenants
@@ -96,13 +96,13 @@ impl Share {
 
 /// Returns the share of each disk, in order. The sum of the shares counts no space twice. It is too low if a
 /// mergerfs has both branches that other disks use and branches that they do not use.
-pub fn shares(tenants: &[Tenant]) -> Vec<Share> {
-    let count = |storage: &Storage, names: fn(&Storage) -> &BTreeSet<String>| {
+pub fn shares(tenants: &[Tenant]) -> Vec<DiskSpaceShare> {
+    let count = |storage: &BackingStorage, names: fn(&BackingStorage) -> &BTreeSet<String>| {
         let is_sharing =
             |other: &&Tenant| other.is_open && !names(&other.storage).is_disjoint(names(storage));
         tenants.iter().filter(is_sharing).count().max(1) as u64
     };
-    let share = |Tenant { storage, .. }: &Tenant| Share {
+    let share = |Tenant { storage, .. }: &Tenant| DiskSpaceShare {
         device: storage.number(connected_drives(storage, tenants).first()),
         pool: storage.number(storage.pools.first()),
         file_system_tenants: count(storage, |storage| &storage.file_systems),
@@ -113,7 +113,7 @@ pub fn shares(tenants: &[Tenant]) -> Vec<Share> {
 
 /// Returns the drives below `storage` and below every disk that shares a drive with it, directly or through
 /// other disks.
-fn connected_drives(storage: &Storage, tenants: &[Tenant]) -> BTreeSet<String> {
+fn connected_drives(storage: &BackingStorage, tenants: &[Tenant]) -> BTreeSet<String> {
     let mut drives = storage.drives.clone();
     let all = || tenants.iter().map(|tenant| &tenant.storage.drives);
     while let Some(more) = all().find(|other| !other.is_disjoint(&drives) && !other.is_subset(&drives)) {
@@ -133,7 +133,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         fs::create_dir(root.path().join("a")).unwrap();
         assert_ne!(of(root.path()), 0);
-        assert_eq!(Storage::of(&root.path().join("a")), Storage::of(root.path()));
+        assert_eq!(BackingStorage::of(&root.path().join("a")), BackingStorage::of(root.path()));
         assert_ne!(of(Path::new("/proc")), of(root.path()));
         assert_eq!(of(&root.path().join("missing")), 0);
     }
@@ -144,7 +144,7 @@ mod tests {
         let file_systems = names(file_systems);
         let pools = names(pools);
         Tenant {
-            storage: Storage { boot: Some("boot".to_owned()), drives, file_systems, pools },
+            storage: BackingStorage { boot: Some("boot".to_owned()), drives, file_systems, pools },
             is_open: true,
         }
     }

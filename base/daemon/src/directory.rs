@@ -56,7 +56,7 @@ const LOCK_PAUSE: Duration = Duration::from_millis(50);
 #[derive(Debug)]
 pub struct DataDirectory {
     path: PathBuf,
-    format: Format,
+    format: FormatFile,
     _lock: Lock,
 }
 
@@ -72,11 +72,11 @@ impl DataDirectory {
         let io = |source| error(Problem::Io(source));
         // Check once before taking the lock as well, so that no lock file is created in an unrelated
         // directory.
-        if !look(path, kind).map_err(error)? {
+        if !check_usable(path, kind).map_err(error)? {
             std::fs::create_dir_all(path).map_err(io)?;
         }
         let lock = Lock::take(path)?;
-        look(path, kind).map_err(error)?;
+        check_usable(path, kind).map_err(error)?;
         let format = match read_format(path).map_err(error)? {
             Some(format) => format,
             None if free_and_capacity(path).map_err(io)?.1 < CAPACITY_BYTES_MIN => {
@@ -85,7 +85,7 @@ impl DataDirectory {
             None => {
                 let version = FORMAT_VERSION_MIN;
                 let store = new_store().map_err(io)?;
-                let format = Format { version, kind: kind.to_owned(), cluster: None, store };
+                let format = FormatFile { version, kind: kind.to_owned(), cluster: None, store };
                 write_format(path, &format).map_err(io)?;
                 sync_parent(path).map_err(io)?;
                 format
@@ -156,7 +156,7 @@ impl DataDirectory {
     pub fn close_below(&mut self, level: u32) -> Result<bool, DirectoryError> {
         let due = FORMATS.iter().rfind(|(of, version)| *of <= level && *version > self.format.version);
         let Some(&(_, version)) = due else { return Ok(false) };
-        self.change(Format { version, ..self.format.clone() }).map(|()| true)
+        self.change(FormatFile { version, ..self.format.clone() }).map(|()| true)
     }
 
     /// Moves all files of the store into a subdirectory, and durably turns this directory into a new store of
@@ -180,7 +180,7 @@ impl DataDirectory {
         sync(&self.path).map_err(io)?;
         // Write the new id last. Otherwise the new store could find the old log and vote based on it.
         let store = new_store().map_err(io)?;
-        self.change(Format { store, ..self.format.clone() })?;
+        self.change(FormatFile { store, ..self.format.clone() })?;
         Ok(aside)
     }
 
@@ -188,7 +188,7 @@ impl DataDirectory {
         self.path.join(format!("damaged-{:016x}", self.format.store.0))
     }
 
-    fn change(&mut self, format: Format) -> Result<(), DirectoryError> {
+    fn change(&mut self, format: FormatFile) -> Result<(), DirectoryError> {
         let io = |source| DirectoryError { path: self.path.clone(), problem: Problem::Io(source) };
         write_format(&self.path, &format).map_err(io)?;
         self.format = format;
@@ -206,7 +206,7 @@ impl DataDirectory {
                 let problem = Problem::AnotherCluster { own, wanted: cluster };
                 Err(DirectoryError { path: self.path.clone(), problem })
             }
-            None => self.change(Format { cluster: Some(cluster), ..self.format.clone() }),
+            None => self.change(FormatFile { cluster: Some(cluster), ..self.format.clone() }),
         }
     }
 }
@@ -263,7 +263,8 @@ impl Lock {
 pub fn label(path: &Path, kind: &str, cluster: ClusterId) -> Result<(), DirectoryError> {
     let io = |source| DirectoryError { path: path.to_owned(), problem: Problem::Io(source) };
     let store = new_store().map_err(io)?;
-    let format = Format { version: FORMAT_VERSION_MIN, kind: kind.to_owned(), cluster: Some(cluster), store };
+    let format =
+        FormatFile { version: FORMAT_VERSION_MIN, kind: kind.to_owned(), cluster: Some(cluster), store };
     write_format(path, &format).and_then(|()| sync_parent(path)).map_err(io)
 }
 
@@ -283,7 +284,7 @@ pub fn free_and_capacity(directory: &Path) -> io::Result<(u64, u64)> {
 }
 
 /// Checks that the directory may be used, and returns whether it exists. Changes nothing.
-fn look(path: &Path, kind: &str) -> Result<bool, Problem> {
+fn check_usable(path: &Path, kind: &str) -> Result<bool, Problem> {
     let entries = match std::fs::read_dir(path) {
         Ok(entries) => entries,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
@@ -307,8 +308,9 @@ fn look(path: &Path, kind: &str) -> Result<bool, Problem> {
     }
 }
 
-fn peek_format(path: &Path, kind: &str) -> Result<Option<Format>, DirectoryError> {
-    let format = look(path, kind).and_then(|exists| if exists { read_format(path) } else { Ok(None) });
+fn peek_format(path: &Path, kind: &str) -> Result<Option<FormatFile>, DirectoryError> {
+    let format =
+        check_usable(path, kind).and_then(|exists| if exists { read_format(path) } else { Ok(None) });
     format.map_err(|problem| DirectoryError { path: path.to_owned(), problem })
 }
 
@@ -321,14 +323,14 @@ fn store_files(directory: &Path) -> io::Result<Vec<String>> {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Format {
+struct FormatFile {
     version: u32,
     kind: String,
     cluster: Option<ClusterId>,
     store: StoreId,
 }
 
-fn read_format(directory: &Path) -> Result<Option<Format>, Problem> {
+fn read_format(directory: &Path) -> Result<Option<FormatFile>, Problem> {
     let file = match File::open(directory.join(FORMAT)) {
         Ok(file) => file,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
@@ -339,15 +341,15 @@ fn read_format(directory: &Path) -> Result<Option<Format>, Problem> {
     decode(&bytes).map(Some)
 }
 
-fn encode(format: &Format) -> String {
-    let Format { version, kind, cluster, store } = format;
+fn encode(format: &FormatFile) -> String {
+    let FormatFile { version, kind, cluster, store } = format;
     let cluster = cluster.unwrap_or(ClusterId([0; 16]));
     let body = format!("{MAGIC} {version}\nkind {kind}\ncluster {cluster}\nstore {:016x}\n", store.0);
     let crc = crc32fast::hash(body.as_bytes());
     format!("{body}crc {crc:08x}\n")
 }
 
-fn decode(bytes: &[u8]) -> Result<Format, Problem> {
+fn decode(bytes: &[u8]) -> Result<FormatFile, Problem> {
     let text = std::str::from_utf8(bytes).map_err(|_| Problem::NotOurs)?;
     let mut lines = text.lines();
     let version = lines.next().and_then(|line| line.strip_prefix(MAGIC)).ok_or(Problem::NotOurs)?;
@@ -373,10 +375,10 @@ fn decode(bytes: &[u8]) -> Result<Format, Problem> {
     let unclaimed = !cluster.is_empty() && cluster.bytes().all(|byte| byte == b'0');
     let cluster = if unclaimed { None } else { Some(cluster.parse().map_err(|_| Problem::Damaged)?) };
     let store = u64::from_str_radix(store, 16).ok().filter(|&store| store != 0).ok_or(Problem::Damaged)?;
-    Ok(Format { version, kind: kind.to_owned(), cluster, store: StoreId(store) })
+    Ok(FormatFile { version, kind: kind.to_owned(), cluster, store: StoreId(store) })
 }
 
-fn write_format(directory: &Path, format: &Format) -> io::Result<()> {
+fn write_format(directory: &Path, format: &FormatFile) -> io::Result<()> {
     let new = directory.join(FORMAT_NEW);
     let mut file = File::create(&new)?;
     file.write_all(encode(format).as_bytes())?;
@@ -524,12 +526,12 @@ mod tests {
 
     const CLUSTER: ClusterId = ClusterId([7; 16]);
 
-    fn format(kind: &str) -> Format {
-        Format { version: 2, kind: kind.to_owned(), cluster: Some(CLUSTER), store: StoreId(0x0a_0b0c) }
+    fn format(kind: &str) -> FormatFile {
+        FormatFile { version: 2, kind: kind.to_owned(), cluster: Some(CLUSTER), store: StoreId(0x0a_0b0c) }
     }
 
     #[test]
-    fn a_new_directory_is_made_claimed_and_found_again() {
+    fn new_directory_is_created_claimed_and_reopened() {
         let root = tempfile::tempdir().unwrap();
         let path = root.path().join("a/b");
         let mut directory = DataDirectory::open(&path, "shard").unwrap();
@@ -546,7 +548,7 @@ mod tests {
     }
 
     #[test]
-    fn only_one_has_it_open() {
+    fn directory_cannot_be_opened_twice() {
         let root = tempfile::tempdir().unwrap();
         let open = DataDirectory::open(root.path(), "shard").unwrap();
         let process = Some(std::process::id());
@@ -556,7 +558,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_ours_is_refused_untouched() {
+    fn foreign_directory_is_rejected_unchanged() {
         let root = tempfile::tempdir().unwrap();
         let path = root.path();
         let newer =
@@ -595,7 +597,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crash_while_it_was_made_is_no_obstacle() {
+    fn directory_opens_after_crash_during_creation() {
         let root = tempfile::tempdir().unwrap();
         std::fs::write(root.path().join(LOCK), "12").unwrap();
         std::fs::write(root.path().join(FORMAT_NEW), "eggs").unwrap();
@@ -652,7 +654,7 @@ mod tests {
     }
 
     #[test]
-    fn a_store_put_aside_is_whole_in_its_folder_and_another_takes_its_place() {
+    fn put_aside_moves_all_store_files_and_assigns_new_id() {
         let root = tempfile::tempdir().unwrap();
         let path = root.path();
         let mut directory = DataDirectory::open(path, "shard").unwrap();
@@ -676,7 +678,7 @@ mod tests {
     /// DA-6: wherever the move is interrupted, the next open moves all files of the old store aside and
     /// assigns a new id. The directory never keeps the old id with only some of the files.
     #[test]
-    fn a_move_that_was_cut_short_is_finished() {
+    fn interrupted_put_aside_is_finished_on_open() {
         for moved in 0..=FOLDERS.len() {
             let root = tempfile::tempdir().unwrap();
             let path = root.path();

@@ -28,7 +28,7 @@ pub struct Gate {
     key: Key,
     /// The key that seals tickets.
     ticket_key: ticket::Key,
-    known: RwLock<Known>,
+    known: RwLock<CachedAccess>,
     /// Path of the secret file, or `None` if this process did not read the secret from a file.
     file: Option<Arc<Path>>,
     /// Counts plain-text connections. Each connection on which another host sends plain-text requests holds a
@@ -37,7 +37,7 @@ pub struct Gate {
 }
 
 #[derive(Default)]
-struct Known {
+struct CachedAccess {
     access: pb::Access,
     /// The epoch of the list of removed users. `access.epoch` may be newer, because it is also learned from
     /// passes.
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_that_is_behind_takes_nothing_back() {
+    fn stale_replica_does_not_roll_back_access_state() {
         let gate = Gate::new(&SECRET, None, None);
         assert_eq!(gate.access(), access(false, 0, &[]));
         gate.learn(&access(true, 5, &[1]));
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn passes_end_and_bring_newer_epochs() {
+    fn passes_expire_and_advance_the_epoch() {
         let gate = Gate::new(&SECRET, None, None);
         gate.learn(&access(true, 5, &[1]));
         assert!(gate.open(&pass(1, 5)).is_none() && gate.open("ann").is_none());

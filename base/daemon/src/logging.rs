@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn filters_are_read_as_meant_or_refused() {
+    fn filters_are_normalized_or_rejected() {
         let read = |filter: &str| {
             let text = parse(filter, "info").unwrap().to_string();
             let is_fixed = |part: &str| part == NEVER || part.starts_with(env!("CARGO_CRATE_NAME"));

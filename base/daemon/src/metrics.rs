@@ -35,7 +35,7 @@ pub fn install() {
             Err(_) => PrometheusBuilder::new().build_recorder(),
         };
         let handle = recorder.handle();
-        if metrics::set_global_recorder(withdrawn::Listing(recorder)).is_err() {
+        if metrics::set_global_recorder(withdrawn::GaugeTrackingRecorder(recorder)).is_err() {
             tracing::warn!("another metrics recorder is installed, /metrics stays empty");
         }
         describe();

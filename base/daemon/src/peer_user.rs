@@ -26,7 +26,7 @@ use rustix::io::Errno;
 use rustix::net::netlink::{SOCK_DIAG, SocketAddrNetlink};
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, recv, sendto, socket_with};
 
-const QUESTION_BYTES: u32 = 72;
+const REQUEST_BYTES: u32 = 72;
 /// The netlink message type of both request and reply. An error reply has a different type.
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
 const NLM_F_REQUEST: u16 = 1;
@@ -41,7 +41,7 @@ const UNKNOWN_USER: u32 = 65_534;
 
 /// Why the kernel did not answer a `sock_diag` request.
 #[derive(Debug)]
-pub(crate) enum NoAnswer {
+pub(crate) enum SockDiagError {
     /// This process is not allowed to query the kernel, for example in a systemd unit that forbids netlink.
     Forbidden,
     /// The request failed temporarily, for example because no file descriptors are left.
@@ -53,21 +53,21 @@ pub(crate) enum NoAnswer {
 ///
 /// # Errors
 /// Fails if the kernel did not answer.
-pub(crate) fn peer_user(own: SocketAddr, other: SocketAddr) -> Result<Option<u32>, NoAnswer> {
+pub(crate) fn peer_user(own: SocketAddr, other: SocketAddr) -> Result<Option<u32>, SockDiagError> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let socket = match socket_with(AddressFamily::NETLINK, SocketType::DGRAM, flags, Some(SOCK_DIAG)) {
         Ok(socket) => socket,
         Err(Errno::AFNOSUPPORT | Errno::PROTONOSUPPORT | Errno::ACCESS | Errno::PERM) => {
-            return Err(NoAnswer::Forbidden);
+            return Err(SockDiagError::Forbidden);
         }
-        Err(_) => return Err(NoAnswer::Failed),
+        Err(_) => return Err(SockDiagError::Failed),
     };
     let mut answer = [0; ANSWER_BYTES_MAX];
     let question = question(own, other);
     let kernel = SocketAddrNetlink::new(0, 0);
     let answered = sendto(&socket, &question, SendFlags::empty(), &kernel)
         .and_then(|_| recv(&socket, &mut answer, RecvFlags::empty()));
-    let (length, _) = answered.map_err(|_| NoAnswer::Failed)?;
+    let (length, _) = answered.map_err(|_| SockDiagError::Failed)?;
     Ok(user_of(&answer[..length]))
 }
 
@@ -98,8 +98,8 @@ fn is_in_a_namespace() -> bool {
 fn question(own: SocketAddr, other: SocketAddr) -> Vec<u8> {
     let family = if other.ip().to_canonical().is_ipv4() { AF_INET } else { AF_INET6 };
     let interface = if let SocketAddr::V6(other) = other { other.scope_id() } else { 0 };
-    let mut question = Vec::with_capacity(QUESTION_BYTES as usize);
-    question.extend(QUESTION_BYTES.to_ne_bytes());
+    let mut question = Vec::with_capacity(REQUEST_BYTES as usize);
+    question.extend(REQUEST_BYTES.to_ne_bytes());
     question.extend(SOCK_DIAG_BY_FAMILY.to_ne_bytes());
     question.extend(NLM_F_REQUEST.to_ne_bytes());
     question.extend([0; 8]);

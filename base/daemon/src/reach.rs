@@ -12,8 +12,8 @@ use eggs_proto::address::{self, is_loopback};
 use tokio::time::Instant;
 
 /// How long to wait for host names to resolve, since name resolution may not work yet during boot.
-const NAMES_MAX: Duration = Duration::from_secs(30);
-const NAMES_PAUSE: Duration = Duration::from_millis(500);
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(30);
+const RESOLVE_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Checks that a daemon that listens on `bound` and registers `advertised` can be reached from other hosts,
 /// if any of the `shuckles` is on another host.
@@ -32,7 +32,7 @@ pub async fn check(bound: SocketAddr, advertised: &str, shuckles: &[String]) -> 
     if !here_only && !bound.ip().is_loopback() {
         return Ok(());
     }
-    let Some(shuckle) = elsewhere(shuckles).await else { return Ok(()) };
+    let Some(shuckle) = first_remote_shuckle(shuckles).await else { return Ok(()) };
     let port = bound.port();
     let ours = match own_address(shuckle) {
         Some(ip) => SocketAddr::new(ip, port).to_string(),
@@ -76,8 +76,8 @@ async fn is_here_only(address: &str) -> bool {
 }
 
 /// Returns the address of the first shuckle that is on another host.
-async fn elsewhere(shuckles: &[String]) -> Option<SocketAddr> {
-    let deadline = Instant::now() + NAMES_MAX;
+async fn first_remote_shuckle(shuckles: &[String]) -> Option<SocketAddr> {
+    let deadline = Instant::now() + RESOLVE_TIMEOUT;
     loop {
         let mut unknown = false;
         for shuckle in shuckles {
@@ -90,7 +90,7 @@ async fn elsewhere(shuckles: &[String]) -> Option<SocketAddr> {
         if !unknown || Instant::now() > deadline {
             return None;
         }
-        tokio::time::sleep(NAMES_PAUSE).await;
+        tokio::time::sleep(RESOLVE_RETRY_INTERVAL).await;
     }
 }
 
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nobody_else_reaches_the_loopback() {
+    async fn loopback_address_is_rejected_with_remote_shuckle() {
         for own in ["127.0.0.1:5003", "127.0.1.1:5003", "[::1]:5003"] {
             let said = checked(own, own, &["127.0.0.1:5000", OTHER]).await.unwrap_err();
             assert!(said.contains(&format!("reach {own}")) && said.contains(OTHER), "{said}");
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_listens_for_a_daemon_may_be_another() {
+    async fn advertised_address_may_differ_from_listen_address() {
         assert_eq!(checked("127.0.0.1:5003", "192.0.2.7:5003", &[OTHER]).await, Ok(()), "on another host");
         let own = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap();
         let own = format!("{}:5003", own.trim());

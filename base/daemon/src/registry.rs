@@ -25,10 +25,10 @@ use eggs_wire::{RequestLimits, SLOW_HOST_MAX};
 use futures_util::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 
-use self::error::nonsense;
+use self::error::unexpected_reply;
 pub use self::error::{JoinError, RegistryCallError};
 pub use self::remembered::{remembering, with_remembered};
-use self::replicas::Replicas;
+use self::replicas::ShuckleReplicas;
 pub use self::replicas::greet;
 pub use self::watch::{MapWatch, same_groups, same_members};
 use crate::secret::Secret;
@@ -50,7 +50,7 @@ fn is_long(op: &Op) -> bool {
 /// A client of the cluster's shuckle. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Registry {
-    replicas: Arc<Replicas>,
+    replicas: Arc<ShuckleReplicas>,
     cluster: ClusterId,
     wanted: u32,
     level: u32,
@@ -69,16 +69,16 @@ impl Registry {
         stop: &'a CancellationToken,
     ) -> BoxFuture<'a, Result<Registry, JoinError>> {
         Box::pin(async move {
-            let replicas = Arc::new(Replicas::new(addresses, secret, expected)?);
+            let replicas = Arc::new(ShuckleReplicas::new(addresses, secret, expected)?);
             let header = pb::RequestHeader { version: PROTOCOL_VERSION, ..pb::RequestHeader::default() };
             let hello = Op::Hello(pb::Hello {});
             let greet = || replicas.ask(&header, &hello, ROUND);
             let (address, answer) = replicas.wait_for(greet, stop).await?;
             let Answer::Hello(hello) = answer else {
-                return Err(nonsense(&address, "its reply is not a greeting").into());
+                return Err(unexpected_reply(&address, "its reply is not a greeting").into());
             };
             let theirs = ClusterId::from_bytes(&hello.cluster_id)
-                .ok_or_else(|| nonsense(&address, "its cluster id is not valid"))?;
+                .ok_or_else(|| unexpected_reply(&address, "its cluster id is not valid"))?;
             if let Some(ours) = expected.filter(|&ours| ours != theirs) {
                 return Err(JoinError::AnotherCluster { address, theirs, ours });
             }
@@ -255,7 +255,7 @@ impl Registry {
                 }
                 Ok(map)
             }
-            _ => Err(nonsense(&self.addresses(), "its reply is not a map")),
+            _ => Err(unexpected_reply(&self.addresses(), "its reply is not a map")),
         }
     }
 }

@@ -105,26 +105,26 @@ impl Secret {
         let error = |problem| SecretError { path: path.to_owned(), problem };
         let mut file = File::open(path).map_err(|source| {
             error(match source.kind() {
-                ErrorKind::NotFound => Problem::Missing,
-                _ => Problem::Io("read", source),
+                ErrorKind::NotFound => SecretFileProblem::Missing,
+                _ => SecretFileProblem::Io("read", source),
             })
         })?;
-        let metadata = file.metadata().map_err(|source| error(Problem::Io("read", source)))?;
+        let metadata = file.metadata().map_err(|source| error(SecretFileProblem::Io("read", source)))?;
         if metadata.is_dir() {
-            return Err(error(Problem::Directory));
+            return Err(error(SecretFileProblem::Directory));
         }
         let mode = metadata.mode();
         if mode & 0o077 != 0 {
-            return Err(error(Problem::Exposed(mode & 0o777)));
+            return Err(error(SecretFileProblem::Exposed(mode & 0o777)));
         }
         let mut text = String::new();
         (&mut file).take(4096).read_to_string(&mut text).map_err(|source| {
             error(match source.kind() {
-                ErrorKind::InvalidData => Problem::Malformed,
-                _ => Problem::Io("read", source),
+                ErrorKind::InvalidData => SecretFileProblem::Malformed,
+                _ => SecretFileProblem::Io("read", source),
             })
         })?;
-        let secret = parse(text.trim()).ok_or_else(|| error(Problem::Malformed))?;
+        let secret = parse(text.trim()).ok_or_else(|| error(SecretFileProblem::Malformed))?;
         let secret = Secret { file: Some(path.into()), owner: Some(metadata.uid()), ..secret };
         if is_marked(text.as_bytes()) || beside(path, CLOSED).exists() {
             secret.gate().learn_closed();
@@ -140,7 +140,8 @@ impl Secret {
     /// # Errors
     /// Fails if the file exists or cannot be written.
     pub fn create(path: &Path) -> Result<Secret, SecretError> {
-        let failed = |source| SecretError { path: path.to_owned(), problem: Problem::Io("create", source) };
+        let failed =
+            |source| SecretError { path: path.to_owned(), problem: SecretFileProblem::Io("create", source) };
         let mut secret = Secret::random().map_err(failed)?;
         secret.write(path).map_err(failed)?;
         secret.file = Some(path.into());
@@ -150,7 +151,7 @@ impl Secret {
     /// Calls [`load`](Secret::load), or [`create`](Secret::create) if there is no such file.
     pub fn load_or_create(path: &Path) -> Result<Secret, SecretError> {
         match Secret::load(path) {
-            Err(SecretError { problem: Problem::Missing, .. }) => Secret::create(path),
+            Err(SecretError { problem: SecretFileProblem::Missing, .. }) => Secret::create(path),
             result => result,
         }
     }
@@ -275,11 +276,11 @@ impl fmt::Debug for Secret {
 #[derive(Debug)]
 pub struct SecretError {
     path: PathBuf,
-    problem: Problem,
+    problem: SecretFileProblem,
 }
 
 #[derive(Debug)]
-enum Problem {
+enum SecretFileProblem {
     Missing,
     Malformed,
     Directory,
@@ -291,20 +292,20 @@ impl fmt::Display for SecretError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let path = self.path.display();
         match &self.problem {
-            Problem::Missing => {
+            SecretFileProblem::Missing => {
                 write!(
                     f,
                     "secret file {path} does not exist: copy it from the host that runs shuckle, or is it elsewhere on this host?"
                 )
             }
-            Problem::Malformed => {
+            SecretFileProblem::Malformed => {
                 write!(f, "secret file {path} is not valid: {} hexadecimal digits are expected", 2 * LENGTH)
             }
-            Problem::Directory => write!(f, "secret file {path} is a directory"),
-            Problem::Exposed(mode) => {
+            SecretFileProblem::Directory => write!(f, "secret file {path} is a directory"),
+            SecretFileProblem::Exposed(mode) => {
                 write!(f, "secret file {path} is open to other users (mode {mode:03o}): chmod 600 it")
             }
-            Problem::Io(what, error) => write!(f, "cannot {what} secret file {path}: {error}"),
+            SecretFileProblem::Io(what, error) => write!(f, "cannot {what} secret file {path}: {error}"),
         }
     }
 }
@@ -346,7 +347,7 @@ mod tests {
     /// WI-11: a process with a copy of the secret knows that the cluster is closed before it has contacted
     /// the registry.
     #[test]
-    fn a_copy_of_the_secret_says_that_the_cluster_is_closed() {
+    fn copied_secret_records_that_the_cluster_is_closed() {
         let digits = "05ea".repeat(16);
         for text in [format!("{digits}\n"), format!(" {}", digits.to_uppercase())] {
             let first = tempfile::tempdir().unwrap();
@@ -399,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_secret_is_refused_in_one_line() {
+    fn invalid_secret_file_gives_a_one_line_error() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("secret");
         let refusal = || Secret::load(&path).unwrap_err().to_string();

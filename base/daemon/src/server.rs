@@ -39,17 +39,17 @@ use tokio::time::Instant;
 use tokio_util::io::InspectReader;
 use tokio_util::sync::CancellationToken;
 
-use self::caller::Connection;
+use self::caller::HttpConnection;
 pub use self::caller::{
     MUST_ENCRYPT, SHARE_LINKS, address_of, caller_of, is_asked_here, is_of_other_site, is_private, shown_pass,
 };
 pub use self::calls::{Replies, calls};
 pub use self::connections::Guest;
-use self::connections::{Connections, Limits};
+use self::connections::{ConnectionLimits, Connections};
 pub use self::grpc::grpc;
 use self::grpc::is_grpc;
 pub use self::pages::Pages;
-use self::port::{Member, Port};
+use self::port::{PortMembership, ServerPort};
 use crate::secret::Secret;
 use crate::{BoxFuture, descriptors};
 
@@ -93,7 +93,7 @@ const DRAIN_MAX: Duration = Duration::from_secs(10);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// How often a port at its connection limit looks for an unauthenticated connection that is old enough to be
 /// evicted.
-const ROOM_INTERVAL: Duration = Duration::from_millis(100);
+const EVICTION_INTERVAL: Duration = Duration::from_millis(100);
 /// How often failures to accept are logged.
 const COMPLAIN_EVERY: Duration = Duration::from_secs(10);
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(10);
@@ -138,7 +138,7 @@ pub trait Streams: Send + Sync + 'static {
 pub struct Routes {
     router: Router,
     streams: Option<Arc<dyn Streams>>,
-    member: Option<Member>,
+    member: Option<PortMembership>,
     pages: Option<Arc<dyn Pages>>,
 }
 
@@ -166,7 +166,7 @@ impl Routes {
     pub fn encrypted(self, secret: &Secret, cluster: &Arc<OnceLock<ClusterId>>, advertised: &str) -> Self {
         let secret = secret.clone();
         let cluster = Arc::clone(cluster);
-        Routes { member: Some(Member { secret, cluster, advertised: advertised.to_owned() }), ..self }
+        Routes { member: Some(PortMembership { secret, cluster, advertised: advertised.to_owned() }), ..self }
     }
 }
 
@@ -201,12 +201,12 @@ pub fn serve(
 fn serve_routes(listener: TcpListener, routes: Routes, stop: CancellationToken) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let connections_max = CONNECTIONS_MAX.min(descriptors::limit() / 2);
-        let limits = Limits::new(connections_max / STRANGERS_SHARE);
+        let limits = ConnectionLimits::new(connections_max / STRANGERS_SHARE);
         let advertised = routes.member.as_ref().map(|member| member.advertised.clone());
         let mut inside = eggs_wire::in_process::listen(
             advertised.into_iter().chain(listener.local_addr().map(|own| own.to_string())),
         );
-        let port = Arc::new(Port::new(routes, Connections::new(limits)));
+        let port = Arc::new(ServerPort::new(routes, Connections::new(limits)));
         let slots = Arc::new(Semaphore::new(connections_max));
         let mut connections = JoinSet::new();
         let mut complained: Option<Instant> = None;
@@ -265,13 +265,13 @@ type Slot = tokio::sync::OwnedSemaphorePermit;
 async fn accept(
     listener: &TcpListener,
     slots: &Arc<Semaphore>,
-    port: &Port,
+    port: &ServerPort,
 ) -> io::Result<(TcpStream, Slot)> {
     let slot = loop {
         if slots.available_permits() == 0 {
-            port.make_room();
+            port.evict_stranger();
         }
-        if let Ok(slot) = tokio::time::timeout(ROOM_INTERVAL, Arc::clone(slots).acquire_owned()).await {
+        if let Ok(slot) = tokio::time::timeout(EVICTION_INTERVAL, Arc::clone(slots).acquire_owned()).await {
             break slot.map_err(io::Error::other)?;
         }
     };
@@ -309,7 +309,7 @@ fn builder() -> Builder<TokioExecutor> {
 }
 
 /// Serves HTTP on one connection until it closes. Connection errors affect only that client.
-async fn serve_http(stream: Socket, connection: Connection, preface: Instant, stop: CancellationToken) {
+async fn serve_http(stream: Socket, connection: HttpConnection, preface: Instant, stop: CancellationToken) {
     let received = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&received);
     let io = TokioIo::new(InspectReader::new(stream, move |bytes: &[u8]| {

@@ -7,7 +7,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
 /// Exit code after the second signal: 128 + SIGINT, as shells report it.
-const IMPATIENT: i32 = 130;
+const EXIT_SECOND_SIGNAL: i32 = 130;
 
 /// Returns a token that is cancelled by the first SIGINT or SIGTERM.
 ///
@@ -30,7 +30,7 @@ pub fn shutdown() -> io::Result<CancellationToken> {
                 told.cancel();
             } else {
                 tracing::warn!(signal = name, "asked twice, exiting without draining");
-                std::process::exit(IMPATIENT);
+                std::process::exit(EXIT_SECOND_SIGNAL);
             }
         }
     });

@@ -15,14 +15,14 @@ use parking_lot::Mutex;
 use crate::systemd;
 
 /// Number of times that the watchdog is fed per timeout period.
-const LOOKS_PER_PERIOD: u32 = 4;
+const CHECKS_PER_PERIOD: u32 = 4;
 
-static WATCHED: Mutex<Vec<Weak<Signs>>> = Mutex::new(Vec::new());
+static WATCHED: Mutex<Vec<Weak<ThreadLiveness>>> = Mutex::new(Vec::new());
 
-thread_local!(static OWN: RefCell<Weak<Signs>> = const { RefCell::new(Weak::new()) });
+thread_local!(static OWN: RefCell<Weak<ThreadLiveness>> = const { RefCell::new(Weak::new()) });
 
 #[derive(Debug)]
-struct Signs {
+struct ThreadLiveness {
     thread: String,
     is_waiting: AtomicBool,
     /// Whether the thread has finished a step since the last check.
@@ -32,12 +32,12 @@ struct Signs {
 /// Registers a thread with the watchdog. While a `Pulse` exists, the watchdog is fed only if the thread that
 /// created it is waiting for work or making [`progress`].
 #[derive(Debug)]
-pub struct Pulse(Arc<Signs>);
+pub struct Pulse(Arc<ThreadLiveness>);
 
 impl Pulse {
     pub fn of_this_thread() -> Pulse {
         let thread = std::thread::current().name().unwrap_or("unnamed").to_owned();
-        let signs = Arc::new(Signs { thread, is_waiting: false.into(), has_moved: true.into() });
+        let signs = Arc::new(ThreadLiveness { thread, is_waiting: false.into(), has_moved: true.into() });
         OWN.set(Arc::downgrade(&signs));
         let mut watched = WATCHED.lock();
         watched.retain(|signs| signs.strong_count() > 0);
@@ -76,7 +76,7 @@ pub fn feed() {
                     tracing::warn!(thread, "a thread makes no progress, so the watchdog is not fed");
                 }
             }
-            tokio::time::sleep(period / LOOKS_PER_PERIOD).await;
+            tokio::time::sleep(period / CHECKS_PER_PERIOD).await;
         }
     });
 }
@@ -84,7 +84,7 @@ pub fn feed() {
 /// Returns the names of the threads that are still in the same step as at the last check.
 fn stuck_threads() -> Vec<String> {
     let watched = WATCHED.lock();
-    let is_stuck = |signs: &Arc<Signs>| {
+    let is_stuck = |signs: &Arc<ThreadLiveness>| {
         !signs.is_waiting.load(Ordering::Acquire) && !signs.has_moved.swap(false, Ordering::Relaxed)
     };
     watched.iter().filter_map(Weak::upgrade).filter(is_stuck).map(|signs| signs.thread.clone()).collect()

@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_busy_stream_is_read_in_long_steps_and_an_idle_one_has_no_buffer() {
+    async fn busy_stream_uses_large_reads_and_idle_stream_frees_buffer() {
         let sent: Vec<u8> = (0..1_000_003_u32).map(|n| (n % 251) as u8).collect();
         let (mut writer, reader) = duplex(sent.len());
         writer.write_all(&sent).await.unwrap();

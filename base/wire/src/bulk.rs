@@ -131,7 +131,7 @@ fn frames<P: Part>(parts: impl Stream<Item = P>) -> impl Stream<Item = Result<Fr
 
 /// Decodes the messages in the body of a request or reply. The stream ends after its first error.
 pub fn parts<P: Part>(body: Body) -> Parts<P> {
-    let reader = Reader { body, unread: Bytes::new(), data_left: 0 };
+    let reader = PartDecoder { body, unread: Bytes::new(), data_left: 0 };
     stream::try_unfold(
         reader,
         |mut reader| async move { Ok(reader.next().await?.map(|part| (part, reader))) },
@@ -140,14 +140,14 @@ pub fn parts<P: Part>(body: Body) -> Parts<P> {
     .boxed()
 }
 
-struct Reader {
+struct PartDecoder {
     body: Body,
     unread: Bytes,
     /// Remaining bytes of the data message that is being returned in pieces.
     data_left: usize,
 }
 
-impl Reader {
+impl PartDecoder {
     async fn next<P: Part>(&mut self) -> Result<Option<P>, Status> {
         if !self.has_more().await? {
             return if self.data_left == 0 { Ok(None) } else { Err(cut_off()) };
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_bytes_are_those_of_grpc_however_they_are_cut() {
+    async fn encoding_matches_grpc_for_any_frame_size() {
         let data = |length: usize| (0..length).map(|n| n as u8).collect::<Bytes>();
         let last = pb::FetchBlockReply { part: Some(fetch_block_reply::Part::Crc(7)) };
         for length in [0, 1, 126, 127, 128, 129, 20_000] {

@@ -36,26 +36,26 @@ type Waiting = BTreeMap<u64, oneshot::Sender<Result<Bytes, Status>>>;
 
 /// The stream of calls to one service of one daemon. It ends when the last clone is dropped.
 #[derive(Debug, Clone)]
-pub struct Calls(Arc<Inner>);
+pub struct Calls(Arc<CallsInner>);
 
 #[derive(Debug)]
-struct Inner {
+struct CallsInner {
     channel: Channel,
     path: &'static str,
     runtime: Handle,
-    state: Mutex<State>,
+    state: Mutex<CallsState>,
 }
 
 #[derive(Debug, Default)]
-struct State {
-    stream: Option<Stream>,
+struct CallsState {
+    stream: Option<OpenCallStream>,
     /// Counts the calls, and gives them their ids.
     calls: u64,
     opened_at: Option<Instant>,
 }
 
 #[derive(Debug)]
-struct Stream {
+struct OpenCallStream {
     requests: mpsc::Sender<pb::Envelope>,
     /// The calls that are waiting for replies. `None` until the server has accepted the stream, and again
     /// after the stream has ended.
@@ -66,7 +66,7 @@ struct Stream {
 impl Calls {
     /// Creates a call stream for the gRPC method at `path`. The stream runs on the current runtime.
     pub fn new(channel: Channel, path: &'static str) -> Calls {
-        Calls(Arc::new(Inner { channel, path, runtime: Handle::current(), state: Mutex::default() }))
+        Calls(Arc::new(CallsInner { channel, path, runtime: Handle::current(), state: Mutex::default() }))
     }
 
     /// Creates a call stream to the same method over [another connection](Channel::another).
@@ -112,9 +112,9 @@ impl Calls {
         None
     }
 
-    fn open(&self, pass: Option<HeaderValue>) -> Stream {
+    fn open(&self, pass: Option<HeaderValue>) -> OpenCallStream {
         let (requests, mut unsent) = mpsc::channel(STREAM_CALLS_MAX);
-        let stream = Stream { requests, waiting: Arc::default(), pass };
+        let stream = OpenCallStream { requests, waiting: Arc::default(), pass };
         let mut grpc = Grpc::new(self.0.channel.clone()).max_decoding_message_size(2 * MESSAGE_BYTES_MAX);
         let path = PathAndQuery::from_static(self.0.path);
         let waiting = Arc::clone(&stream.waiting);

@@ -12,7 +12,7 @@ use tonic::body::Body;
 use tonic::transport;
 use tower::Service;
 
-use crate::in_process::Inside;
+use crate::in_process::InProcessConnection;
 use crate::traffic::Traffic;
 use crate::trust::Trust;
 
@@ -23,7 +23,7 @@ pub struct Channel {
     inner: transport::Channel,
     connect: Connect,
     /// An in-process connection, which is used instead of `inner` if present.
-    inside: Option<Inside>,
+    inside: Option<InProcessConnection>,
     trust: Option<Trust>,
     traffic: Arc<Mutex<Traffic>>,
 }
@@ -61,7 +61,7 @@ impl Channel {
     /// Makes the channel bypass the network if the port at `address` is [in this process](crate::in_process).
     #[must_use]
     pub fn or_inside(self, address: &str) -> Channel {
-        Channel { inside: Inside::connect(address), ..self }
+        Channel { inside: InProcessConnection::connect(address), ..self }
     }
 
     /// Returns the pass that a request would present now.

@@ -20,7 +20,7 @@ use tower::{ServiceExt as _, service_fn};
 
 use crate::channel::Channel;
 use crate::patience::SLOW_HOST_MAX;
-use crate::traffic::{Counted, limit_unsent};
+use crate::traffic::{TrafficCountingStream, limit_unsent};
 use crate::trust::{HANDSHAKE_TIMEOUT, Trust, open_within};
 
 /// Timeout for a TCP connect, which takes one round trip within a cluster. If it takes longer than this,
@@ -113,7 +113,7 @@ fn channel(
         .keep_alive_while_idle(purpose.pings_idle);
     let trust = trust.cloned();
     let channel_trust = trust.clone();
-    let silence = Silence::default();
+    let silence = LastConnectTimeout::default();
     let traffic = Arc::default();
     let counted = Arc::clone(&traffic);
     let connector = service_fn(move |uri: Uri| {
@@ -133,7 +133,7 @@ fn channel(
                 (Either::Left(stream), Some(trust)) => Either::Right(plain(stream, trust)),
                 (socket, _) => Either::Left(socket),
             };
-            Ok::<_, io::Error>(TokioIo::new(Counted { stream, traffic }))
+            Ok::<_, io::Error>(TokioIo::new(TrafficCountingStream { stream, traffic }))
         }
     });
     Ok(Channel::new(move || endpoint.connect_with_connector_lazy(connector.clone()), channel_trust, traffic))
@@ -141,9 +141,9 @@ fn channel(
 
 /// The time at which a connection attempt last went unanswered.
 #[derive(Clone, Default)]
-struct Silence(Arc<Mutex<Option<Instant>>>);
+struct LastConnectTimeout(Arc<Mutex<Option<Instant>>>);
 
-impl Silence {
+impl LastConnectTimeout {
     /// Starts a connection attempt, or fails immediately if another attempt has just gone unanswered.
     fn begin(&self) -> io::Result<Instant> {
         let (now, last) = (Instant::now(), *self.0.lock());
@@ -177,20 +177,20 @@ fn tcp_connector(purpose: &Purpose) -> HttpConnector {
 }
 
 /// A plain-text connection, which is terminated when the cluster is closed (WI-11) or upgraded (WI-14).
-struct Plain {
+struct PlainTextStream {
     stream: TcpStream,
     trust: Trust,
     ends: Pin<Box<dyn Future<Output = io::Error> + Send>>,
 }
 
-fn plain(stream: TcpStream, trust: Trust) -> Plain {
+fn plain(stream: TcpStream, trust: Trust) -> PlainTextStream {
     let waits = trust.clone();
-    Plain { stream, trust, ends: Box::pin(async move { waits.plain_ends().await }) }
+    PlainTextStream { stream, trust, ends: Box::pin(async move { waits.plain_ends().await }) }
 }
 
 /// HTTP/2 always has a read pending, so the read side notices immediately when plain text is no longer
 /// allowed.
-impl AsyncRead for Plain {
+impl AsyncRead for PlainTextStream {
     fn poll_read(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -208,7 +208,7 @@ impl AsyncRead for Plain {
 
 /// Requests carry a pass from the moment that the cluster is closed, and such a request must never be written
 /// in plain text.
-impl AsyncWrite for Plain {
+impl AsyncWrite for PlainTextStream {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         this.trust.allows_plain()?;
@@ -282,7 +282,7 @@ mod tests {
     };
 
     #[tokio::test]
-    async fn requests_to_a_silent_host_fail_together() {
+    async fn requests_to_an_unresponsive_host_fail_together() {
         // One connection fills the listen queue of this port, after which the kernel ignores further
         // attempts.
         let socket = TcpSocket::new_v4().unwrap();
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_addresses_are_accepted() {
+    async fn only_host_port_addresses_are_accepted() {
         for address in ["127.0.0.1:5000", "localhost:1", "[::1]:80"] {
             assert!(connect(address, &PURPOSE, None).is_ok(), "{address}");
         }

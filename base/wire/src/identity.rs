@@ -29,7 +29,7 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::{TlsAcceptor, TlsStream};
 
 use crate::buffered::Buffered;
-use crate::web_certificate::{BrowserCertificate, ByProtocol};
+use crate::web_certificate::{BrowserCertificate, CertificateSelector};
 
 /// Returns the TLS crypto provider. AES-128 is the preferred cipher, because it is the fastest and is as
 /// strong as the certificates' keys.
@@ -132,7 +132,7 @@ impl Identity {
     #[must_use]
     pub fn for_browsers(self, browser: Arc<BrowserCertificate>) -> Identity {
         let mut tls = Arc::unwrap_or_clone(self.tls);
-        tls.cert_resolver = Arc::new(ByProtocol { cluster: tls.cert_resolver, browser });
+        tls.cert_resolver = Arc::new(CertificateSelector { cluster: tls.cert_resolver, browser });
         Identity { tls: Arc::new(tls) }
     }
 

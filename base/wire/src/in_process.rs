@@ -29,13 +29,13 @@ pub fn listen(addresses: impl IntoIterator<Item = String>) -> mpsc::UnboundedRec
 
 /// The caller's end of a connection.
 #[derive(Debug, Clone)]
-pub(crate) struct Inside(mpsc::UnboundedSender<Call>);
+pub(crate) struct InProcessConnection(mpsc::UnboundedSender<Call>);
 
-impl Inside {
+impl InProcessConnection {
     /// Connects to the port at `address`. Returns `None` if no port in this process has that address.
-    pub fn connect(address: &str) -> Option<Inside> {
+    pub fn connect(address: &str) -> Option<InProcessConnection> {
         let (sender, receiver) = mpsc::unbounded_channel();
-        PORTS.lock().get(address)?.send(receiver).ok().map(|()| Inside(sender))
+        PORTS.lock().get(address)?.send(receiver).ok().map(|()| InProcessConnection(sender))
     }
 
     pub fn is_closed(&self) -> bool {

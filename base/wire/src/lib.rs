@@ -64,7 +64,7 @@ pub use channel::Channel;
 pub use clocks::{boot_time, is_clock_synchronized};
 pub use connection::{AddressError, Purpose, connect, connect_patiently};
 pub use identity::{Identity, authority_certificate};
-pub use patience::{Patience, RequestLimits, SLOW_HOST_MAX};
+pub use patience::{AdaptiveHedging, RequestLimits, SLOW_HOST_MAX};
 pub use traffic::{Traffic, limit_unsent};
 pub use trust::{Socket, Trust, is_local, open, open_within};
 pub use web_certificate::BrowserCertificate;

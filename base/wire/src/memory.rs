@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_lowest_limit_above_a_process_counts() {
+    fn lowest_limit_in_cgroup_hierarchy_applies() {
         assert_eq!(installed("MemTotal:    2048 kB\nMemFree: 1 kB\n"), Some(2 << 20));
         let root = tempfile::tempdir().unwrap();
         let root = root.path();

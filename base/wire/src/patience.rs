@@ -36,17 +36,17 @@ pub struct RequestLimits {
 /// Tracks how quickly replicas reply to one kind of request, and derives from that when to ask another
 /// replica.
 #[derive(Debug)]
-pub struct Patience {
+pub struct AdaptiveHedging {
     hedge_after_min: Duration,
     /// The durations of the last two successful attempts. Requests race to update them, which is harmless for
     /// an estimate.
     replies_ms: [AtomicU64; 2],
 }
 
-impl Patience {
+impl AdaptiveHedging {
     /// Creates a tracker whose hedge delay is `hedge_after_min` while replies are quick.
-    pub fn new(hedge_after_min: Duration) -> Patience {
-        Patience { hedge_after_min, replies_ms: Default::default() }
+    pub fn new(hedge_after_min: Duration) -> AdaptiveHedging {
+        AdaptiveHedging { hedge_after_min, replies_ms: Default::default() }
     }
 
     /// Records the duration of a successful attempt.
@@ -115,8 +115,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_hedge_delay_follows_the_last_reply_and_leaves_time_for_other_replicas() {
-        let patience = Patience::new(Duration::from_secs(1));
+    fn hedge_delay_follows_reply_time_up_to_half_the_timeout() {
+        let patience = AdaptiveHedging::new(Duration::from_secs(1));
         for (reply_ms, hedge_ms) in [(0, 1000), (400, 1000), (1500, 3000), (9000, 5000), (2, 1000)] {
             patience.note_reply(Duration::from_millis(reply_ms));
             patience.note_reply(Duration::from_millis(reply_ms));
@@ -125,8 +125,8 @@ mod tests {
     }
 
     #[test]
-    fn background_work_rests_only_while_replies_are_repeatedly_late() {
-        let patience = Patience::new(Duration::from_secs(1));
+    fn background_work_pauses_only_while_replies_are_repeatedly_late() {
+        let patience = AdaptiveHedging::new(Duration::from_secs(1));
         for (reply_ms, rest_ms) in
             [(200, 0), (200, 0), (9000, 0), (500, 2000), (9000, 2000), (9000, 10_000), (2, 0)]
         {

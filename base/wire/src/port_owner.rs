@@ -19,7 +19,7 @@ const ROOT: u32 = 0;
 /// Initial pause between checks for a socket's owner, which is unset until the socket is accepted. The pause
 /// doubles each time, for a total of two seconds.
 const PAUSE_MIN: Duration = Duration::from_millis(2);
-const LOOKS_MAX: u32 = 10;
+const CHECKS_MAX: u32 = 10;
 
 /// Checks that the other end of a connection is on another host, or belongs to a user who can read the secret
 /// anyway: the user of this process, root, or the owner of the secret's file.
@@ -32,7 +32,7 @@ pub(crate) async fn check(stream: &TcpStream, secret_owner: Option<u32>) -> io::
         let why = format!("the program there does not encrypt, and {who} runs it");
         Err(io::Error::new(io::ErrorKind::PermissionDenied, why))
     };
-    for look in 0..LOOKS_MAX {
+    for look in 0..CHECKS_MAX {
         let tables = TABLES.map(|table| std::fs::read_to_string(table).unwrap_or_default()).concat();
         // The tables leave out some sockets, so an empty list proves nothing about a port of this host.
         let owners = owners(&tables, other.port(), own.port());

@@ -36,19 +36,19 @@ pub fn limit_unsent(stream: &TcpStream) {
     }
 }
 
-pub(crate) struct Counted<S> {
+pub(crate) struct TrafficCountingStream<S> {
     pub stream: S,
     pub traffic: Arc<Mutex<Traffic>>,
 }
 
-impl<S> Counted<S> {
+impl<S> TrafficCountingStream<S> {
     fn sent(&self, bytes: usize) -> usize {
         self.traffic.lock().sent_bytes += bytes as u64;
         bytes
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Counted<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for TrafficCountingStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -66,7 +66,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Counted<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Counted<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for TrafficCountingStream<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

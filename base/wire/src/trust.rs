@@ -56,7 +56,7 @@ pub(crate) struct OtherSecret;
 #[derive(Debug, Clone)]
 pub struct Trust {
     authority: [u8; 32],
-    known: watch::Sender<Known>,
+    known: watch::Sender<SharedTrustState>,
     /// Whether this `Trust` is used only for connections to block services.
     is_for_blocks: bool,
     /// The user who owns the secret file, and who may therefore run a 0.1.0 service on this host.
@@ -64,7 +64,7 @@ pub struct Trust {
 }
 
 #[derive(Debug)]
-struct Known {
+struct SharedTrustState {
     is_closed: bool,
     /// Whether no 0.1.0 store is left or can return.
     is_upgraded: bool,
@@ -92,7 +92,7 @@ impl Trust {
     }
 
     fn new(authority: [u8; 32], is_closed: bool) -> Trust {
-        let known = watch::Sender::new(Known { is_closed, is_upgraded: false, pass: None });
+        let known = watch::Sender::new(SharedTrustState { is_closed, is_upgraded: false, pass: None });
         Trust { authority, known, is_for_blocks: false, secret_owner: None }
     }
 
@@ -113,7 +113,8 @@ impl Trust {
     /// plain text.
     #[must_use]
     pub fn as_if_closed(&self) -> Trust {
-        let known = Known { is_closed: true, is_upgraded: true, pass: self.known.borrow().pass.clone() };
+        let known =
+            SharedTrustState { is_closed: true, is_upgraded: true, pass: self.known.borrow().pass.clone() };
         Trust { known: watch::Sender::new(known), ..self.clone() }
     }
 
@@ -208,7 +209,7 @@ impl Trust {
     fn config(&self, protocol: &[u8]) -> Result<ClientConfig, Error> {
         let provider = provider();
         let algorithms = provider.signature_verification_algorithms;
-        let verifier = SignedBy { authority: self.authority, algorithms };
+        let verifier = AuthorityVerifier { authority: self.authority, algorithms };
         let mut config = ClientConfig::builder_with_provider(Arc::new(provider))
             .with_protocol_versions(&[&tokio_rustls::rustls::version::TLS13])?
             .dangerous()
@@ -250,8 +251,8 @@ impl Trust {
 
     pub(crate) fn allows_plain(&self) -> io::Result<()> {
         let cluster = match *self.known.borrow() {
-            Known { is_closed: true, .. } => "is closed",
-            Known { is_upgraded: true, .. } if !self.is_for_blocks => "was upgraded",
+            SharedTrustState { is_closed: true, .. } => "is closed",
+            SharedTrustState { is_upgraded: true, .. } if !self.is_for_blocks => "was upgraded",
             _ => return Ok(()),
         };
         let why = format!("the program there does not encrypt, and the cluster {cluster}");
@@ -303,12 +304,12 @@ pub fn is_local(stream: &TcpStream) -> bool {
 /// A verifier that accepts any certificate signed by one authority, regardless of the certificate's names. An
 /// authority signs for only one cluster, and hosts may have any address.
 #[derive(Debug)]
-struct SignedBy {
+struct AuthorityVerifier {
     authority: [u8; 32],
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl ServerCertVerifier for SignedBy {
+impl ServerCertVerifier for AuthorityVerifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
@@ -460,7 +461,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_upgraded_cluster_speaks_plain_text_to_block_services_only() {
+    async fn upgraded_cluster_uses_plain_text_only_for_block_services() {
         let address = echo(None).await;
         let trust = Trust::of_secret(&SECRET);
         trust.learn_level(LEVEL_PAST - 1);
@@ -477,7 +478,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_closed_cluster_is_shown_a_pass() {
+    fn pass_is_sent_only_to_a_closed_cluster() {
         let trust = Trust::of_secret(&SECRET);
         assert_eq!(trust.pass(), None);
         trust.close();
@@ -501,14 +502,14 @@ mod tests {
     fn no_clock_makes_a_certificate_invalid() {
         let (chain, _) = signed(&SECRET, None, "10.0.0.1:5000").unwrap();
         let algorithms = provider().signature_verification_algorithms;
-        let verifier = SignedBy { authority: Authority::of(&SECRET).key_hash(), algorithms };
+        let verifier = AuthorityVerifier { authority: Authority::of(&SECRET).key_hash(), algorithms };
         let name = ServerName::try_from("any").unwrap();
         for year in [0, 1, 55, 80, 1000, 8000] {
             let now = UnixTime::since_unix_epoch(Duration::from_secs(year * 31_556_952));
             let verified = verifier.verify_server_cert(&chain[0], &chain[1..], &name, &[], now);
             assert!(verified.is_ok(), "{year}: {verified:?}");
         }
-        let stranger = SignedBy { authority: Authority::of(&OTHER).key_hash(), algorithms };
+        let stranger = AuthorityVerifier { authority: Authority::of(&OTHER).key_hash(), algorithms };
         let now = UnixTime::now();
         assert!(stranger.verify_server_cert(&chain[0], &chain[1..], &name, &[], now).is_err());
         // The authority's certificate is public, so it proves nothing without a signature by its key.

@@ -27,10 +27,10 @@ use crate::identity::{params, provider};
 const READ_INTERVAL: Duration = Duration::from_secs(30);
 
 pub struct BrowserCertificate {
-    source: Mutex<Source>,
+    source: Mutex<BrowserCertificateSource>,
 }
 
-enum Source {
+enum BrowserCertificateSource {
     Own { file: PathBuf, host: String, loaded: Option<Arc<CertifiedKey>> },
     Operator { chain: PathBuf, key: PathBuf, loaded: Arc<CertifiedKey>, read_at: Instant },
 }
@@ -40,7 +40,7 @@ impl BrowserCertificate {
     /// are kept in `file`.
     pub fn own(file: PathBuf, advertised: &str) -> BrowserCertificate {
         let host = address::host(advertised).trim_matches(['[', ']']).to_owned();
-        BrowserCertificate { source: Mutex::new(Source::Own { file, host, loaded: None }) }
+        BrowserCertificate { source: Mutex::new(BrowserCertificateSource::Own { file, host, loaded: None }) }
     }
 
     /// Loads the certificate from the PEM files `chain` and `key`.
@@ -50,7 +50,12 @@ impl BrowserCertificate {
     pub fn of_files(chain: &Path, key: &Path) -> Result<BrowserCertificate, String> {
         let loaded = read(chain, key)?;
         let read_at = Instant::now();
-        let source = Source::Operator { chain: chain.to_owned(), key: key.to_owned(), loaded, read_at };
+        let source = BrowserCertificateSource::Operator {
+            chain: chain.to_owned(),
+            key: key.to_owned(),
+            loaded,
+            read_at,
+        };
         Ok(BrowserCertificate { source: Mutex::new(source) })
     }
 
@@ -64,7 +69,7 @@ impl BrowserCertificate {
     }
 
     pub fn is_own(&self) -> bool {
-        matches!(*self.source.lock(), Source::Own { .. })
+        matches!(*self.source.lock(), BrowserCertificateSource::Own { .. })
     }
 
     /// Returns the certificate's SHA-256 fingerprint, formatted as browsers display it.
@@ -80,12 +85,12 @@ impl BrowserCertificate {
 
     fn current(&self) -> Result<Arc<CertifiedKey>, String> {
         match &mut *self.source.lock() {
-            Source::Own { loaded: Some(loaded), .. } => Ok(Arc::clone(loaded)),
-            Source::Own { file, host, loaded } => {
+            BrowserCertificateSource::Own { loaded: Some(loaded), .. } => Ok(Arc::clone(loaded)),
+            BrowserCertificateSource::Own { file, host, loaded } => {
                 let own = read(file, file).or_else(|_| make(file, host))?;
                 Ok(Arc::clone(loaded.insert(own)))
             }
-            Source::Operator { chain, key, loaded, read_at } => {
+            BrowserCertificateSource::Operator { chain, key, loaded, read_at } => {
                 if read_at.elapsed() >= READ_INTERVAL {
                     *read_at = Instant::now();
                     // The two files may not match in the middle of a renewal. Keep serving the old
@@ -154,12 +159,12 @@ fn self_signed(host: &str) -> Result<String, rcgen::Error> {
 /// programs and gRPC libraries never do. wget and Node send a server name but no ALPN protocol, which cluster
 /// programs never do either.
 #[derive(Debug)]
-pub(crate) struct ByProtocol {
+pub(crate) struct CertificateSelector {
     pub cluster: Arc<dyn ResolvesServerCert>,
     pub browser: Arc<BrowserCertificate>,
 }
 
-impl ResolvesServerCert for ByProtocol {
+impl ResolvesServerCert for CertificateSelector {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let is_browser = match hello.alpn() {
             Some(mut offered) => offered.any(|name| name == b"http/1.1"),
@@ -174,7 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_own_certificate_stays_and_the_operators_must_match_its_key() {
+    fn self_signed_cert_persists_and_operator_cert_must_match_key() {
         let folder = tempfile::tempdir().unwrap();
         let [a, b] = ["a.pem", "b.pem"].map(|name| folder.path().join(name));
         let fingerprint =

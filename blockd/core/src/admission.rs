@@ -155,8 +155,8 @@ impl Space {
     /// `NoSpace`.
     pub fn admit_backup(self, bytes: u64) -> Result<(), BlockError> {
         let for_metadata = BESIDE_BACKUPS_BYTES.min(self.capacity_bytes / BESIDE_BACKUPS_SHARE);
-        let room = self.free_bytes.saturating_sub(for_metadata.max(reserve(self.capacity_bytes) / 2));
-        if bytes <= room { Ok(()) } else { Err(BlockError::NoSpace) }
+        let available = self.free_bytes.saturating_sub(for_metadata.max(reserve(self.capacity_bytes) / 2));
+        if bytes <= available { Ok(()) } else { Err(BlockError::NoSpace) }
     }
 }
 
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reserved_place_takes_any_short_block_and_proves_what_came() {
+    fn reserved_certificate_accepts_any_short_block() {
         let key = [9; 32];
         let service = BlockServiceId(7);
         let certificate = mac::reserved_certificate(&key, service, BlockId(5)).to_vec();
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_for_others_are_refused() {
+    fn headers_with_wrong_cluster_or_version_are_rejected() {
         let cluster = ClusterId([1; 16]);
         let good = pb::RequestHeader {
             version: PROTOCOL_VERSION,
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_bytes_of_a_disk_are_not_for_blocks() {
+    fn blocks_cannot_use_the_reserve() {
         let space = |free_bytes| Space { capacity_bytes: 64 << 20, free_bytes };
         assert_eq!(reserve(1 << 20), 1 << 20);
         assert_eq!(reserve(64 << 20), 16 << 20);
@@ -373,7 +373,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_cut_of_the_right_bytes_is_right_and_a_flipped_bit_is_not(
+        fn any_chunking_is_accepted_and_flipped_bit_is_rejected(
             bytes in proptest::collection::vec(any::<u8>(), 1..5000),
             cut in 1usize..999,
             bit in any::<proptest::sample::Index>(),

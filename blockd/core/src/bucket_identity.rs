@@ -10,7 +10,7 @@
 
 use eggs_proto::{BlockServiceId, ClusterId};
 
-use crate::fence::Owner;
+use crate::fence::DiskOwner;
 
 /// Maximum size of the object `identity`.
 pub const BUCKET_IDENTITY_BYTES_MAX: u64 = 256;
@@ -20,7 +20,7 @@ pub const BUCKET_IDENTITY_BYTES_MAX: u64 = 256;
 pub struct BucketIdentity {
     pub formatted_by: ClusterId,
     pub service: BlockServiceId,
-    pub owner: Owner,
+    pub owner: DiskOwner,
     /// Fingerprint of the key that encrypts the bucket's objects, or `None` if they are not encrypted.
     pub fingerprint: Option<u128>,
 }
@@ -46,9 +46,9 @@ impl BucketIdentity {
         let service = value("service")?.parse().ok()?;
         let owner = match value("owner").and_then(|owner| owner.split_once(' ')) {
             Some((cluster, restores)) => {
-                Owner { cluster: cluster.parse().ok()?, restores: restores.parse().ok()? }
+                DiskOwner { cluster: cluster.parse().ok()?, restores: restores.parse().ok()? }
             }
-            None => Owner::first(formatted_by),
+            None => DiskOwner::first(formatted_by),
         };
         let fingerprint = value("key").and_then(|digits| u128::from_str_radix(digits, 16).ok());
         let identity = BucketIdentity { formatted_by, service, owner, fingerprint };
@@ -68,8 +68,8 @@ mod tests {
     #[test]
     fn golden_identities() {
         let formatted_by = ClusterId([0x11; 16]);
-        let first = Owner::first(formatted_by);
-        let later = Owner { cluster: ClusterId([0x22; 16]), restores: u32::MAX };
+        let first = DiskOwner::first(formatted_by);
+        let later = DiskOwner { cluster: ClusterId([0x22; 16]), restores: u32::MAX };
         for (owner, fingerprint, text) in [
             (first, None, format!("EggsFS bucket 1\n{IDS}")),
             (later, None, format!("EggsFS bucket 2\n{IDS}{OWNER}")),
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_understood_is_refused() {
+    fn unrecognized_identities_are_rejected() {
         for text in [
             String::new(),
             format!("EggsFS bucket 1\n{IDS}{KEY}"),

@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_counter_rises_whatever_the_clock_says_and_damage_resets_it() {
+    fn counter_is_monotonic_and_damage_resets_it() {
         assert_eq!([next(5, Time(100)), next(100, Time(5))], [100, 101]);
         let mut bytes = encode(0x0102);
         assert_eq!(bytes[..8], [2, 1, 0, 0, 0, 0, 0, 0]);

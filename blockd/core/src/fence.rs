@@ -7,7 +7,7 @@ use eggs_proto::{BlockServiceId, ClusterId, pb};
 
 /// The cluster that a disk or a bucket belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Owner {
+pub struct DiskOwner {
     pub cluster: ClusterId,
     /// The cluster's restore count when it took the disk over, or 0 if the cluster formatted the disk.
     pub restores: u32,
@@ -15,7 +15,7 @@ pub struct Owner {
 
 /// Whether a cluster may use or take over a disk or a bucket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verdict {
+pub enum FenceDecision {
     Use,
     /// The cluster may use the disk or bucket after writing itself into the identity as the owner.
     TakeOver,
@@ -25,13 +25,13 @@ pub enum Verdict {
 
 /// Decides whether the cluster `ours` may use a disk that belongs to `owner`. `is_listed` is true if the
 /// registry of `ours` has the disk's id, or if an administrator passed the disk to the restore.
-pub fn decide(owner: Owner, ours: Owner, is_listed: bool) -> Verdict {
+pub fn decide(owner: DiskOwner, ours: DiskOwner, is_listed: bool) -> FenceDecision {
     if owner.cluster == ours.cluster {
-        Verdict::Use
+        FenceDecision::Use
     } else if is_listed && owner.restores < ours.restores {
-        Verdict::TakeOver
+        FenceDecision::TakeOver
     } else {
-        Verdict::Refuse
+        FenceDecision::Refuse
     }
 }
 
@@ -40,17 +40,17 @@ pub fn is_listed(map: &pb::ClusterMapReply, service: BlockServiceId) -> bool {
     map.block_services.iter().any(|info| info.id == service.0)
 }
 
-impl Owner {
+impl DiskOwner {
     /// Returns the owner of a disk that no restore has taken over.
-    pub fn first(formatted_by: ClusterId) -> Owner {
-        Owner { cluster: formatted_by, restores: 0 }
+    pub fn first(formatted_by: ClusterId) -> DiskOwner {
+        DiskOwner { cluster: formatted_by, restores: 0 }
     }
 
     /// Returns the owner that the cluster with the given map records on the disks that it takes over.
-    pub fn of_map(cluster: ClusterId, map: &pb::ClusterMapReply) -> Owner {
+    pub fn of_map(cluster: ClusterId, map: &pb::ClusterMapReply) -> DiskOwner {
         // A read-only restore takes over nothing.
         let settings = map.backup_settings.as_ref().filter(|settings| !settings.is_read_only);
-        Owner { cluster, restores: settings.map_or(0, |settings| settings.restores) }
+        DiskOwner { cluster, restores: settings.map_or(0, |settings| settings.restores) }
     }
 
     /// Returns whether this cluster became the owner through a restore.
@@ -71,19 +71,19 @@ mod tests {
 
     #[test]
     fn a_disk_passes_only_to_a_later_cluster_that_lists_it() {
-        let owner = |id, restores| Owner { cluster: ClusterId([id; 16]), restores };
+        let owner = |id, restores| DiskOwner { cluster: ClusterId([id; 16]), restores };
         for (of_disk, ours, is_listed, verdict) in [
-            (owner(1, 0), owner(1, 0), false, Verdict::Use),
+            (owner(1, 0), owner(1, 0), false, FenceDecision::Use),
             // The disk was formatted by a restored cluster.
-            (owner(2, 0), owner(2, 1), false, Verdict::Use),
-            (owner(1, 0), owner(2, 0), true, Verdict::Refuse),
-            (owner(1, 0), owner(2, 1), true, Verdict::TakeOver),
-            (owner(1, 0), owner(2, 1), false, Verdict::Refuse),
+            (owner(2, 0), owner(2, 1), false, FenceDecision::Use),
+            (owner(1, 0), owner(2, 0), true, FenceDecision::Refuse),
+            (owner(1, 0), owner(2, 1), true, FenceDecision::TakeOver),
+            (owner(1, 0), owner(2, 1), false, FenceDecision::Refuse),
             // The next three cases are the old cluster, a second restore that did not see the first, and a
             // second restore that did.
-            (owner(2, 1), owner(1, 0), true, Verdict::Refuse),
-            (owner(2, 1), owner(3, 1), true, Verdict::Refuse),
-            (owner(2, 1), owner(3, 2), true, Verdict::TakeOver),
+            (owner(2, 1), owner(1, 0), true, FenceDecision::Refuse),
+            (owner(2, 1), owner(3, 1), true, FenceDecision::Refuse),
+            (owner(2, 1), owner(3, 2), true, FenceDecision::TakeOver),
         ] {
             assert_eq!(decide(of_disk, ours, is_listed), verdict, "{of_disk:?} {ours:?} {is_listed}");
         }

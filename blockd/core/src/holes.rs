@@ -12,14 +12,14 @@ use crate::record::{ALIGNED_BYTES_MIN, PAGE_BYTES};
 
 /// The granularity at which a file system frees the space of holes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Freeing {
+pub enum HoleGranularity {
     /// Every page of a hole is freed, as on ext4 and XFS.
     Pages,
     /// Only whole extents are freed, as on btrfs.
     Extents,
 }
 
-impl Freeing {
+impl HoleGranularity {
     /// Returns the range to allocate with a separate call before a record is written. The write that contains
     /// the record begins at `write_offset`.
     ///
@@ -27,7 +27,7 @@ impl Freeing {
     /// overwrites the header, which moves that page to another extent. The last partial page belongs to the
     /// next record.
     pub fn own_extent(self, place: Location, write_offset: u32) -> Option<Range<u32>> {
-        if self == Freeing::Pages {
+        if self == HoleGranularity::Pages {
             return None;
         }
         let header_page = place.offset - place.offset % PAGE_BYTES;
@@ -37,7 +37,7 @@ impl Freeing {
 
     /// Returns the range to punch after a record was erased.
     pub fn hole(self, place: Location) -> Option<Range<u32>> {
-        if self == Freeing::Extents && place.size < ALIGNED_BYTES_MIN {
+        if self == HoleGranularity::Extents && place.size < ALIGNED_BYTES_MIN {
             return None;
         }
         place.extent().hole().map(|(start, end)| start..end)
@@ -51,7 +51,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn each_hole_is_an_extent_without_bytes_of_other_records_after_its_header_page(
+        fn each_hole_has_its_own_extent_after_the_header_page(
             first in 0u32..1000,
             sizes in proptest::collection::vec(1u32..200_000, 1..10),
         ) {
@@ -60,9 +60,9 @@ mod tests {
             let mut allocated = write_offset;
             for size in sizes {
                 let place = Location { segment: 0, offset, size, crc: 0 };
-                prop_assert_eq!(Freeing::Pages.own_extent(place, write_offset), None);
-                let extent = Freeing::Extents.own_extent(place, write_offset);
-                let hole = Freeing::Extents.hole(place);
+                prop_assert_eq!(HoleGranularity::Pages.own_extent(place, write_offset), None);
+                let extent = HoleGranularity::Extents.own_extent(place, write_offset);
+                let hole = HoleGranularity::Extents.hole(place);
                 prop_assert_eq!(hole.is_some(), size >= ALIGNED_BYTES_MIN);
                 prop_assert_eq!(extent.is_some(), hole.is_some());
                 if let Some((extent, hole)) = extent.zip(hole) {

@@ -25,7 +25,7 @@
 use eggs_proto::limits::{CLASS_INLINE, FAILURE_DOMAIN_BYTES_MAX};
 use eggs_proto::{BlockServiceId, ClusterId, Time, mac};
 
-use crate::fence::Owner;
+use crate::fence::DiskOwner;
 
 /// Version of the on-disk format. Version 3 has segments. Version 2, which had one file per block, is
 /// rejected, and so are newer versions.
@@ -94,14 +94,14 @@ impl Identity {
     /// # Errors
     /// `Invalid` if a field has a value that decoding would reject.
     pub fn encode(&self) -> Result<Vec<u8>, IdentityError> {
-        self.encode_owned(Owner::first(self.cluster))
+        self.encode_owned(DiskOwner::first(self.cluster))
     }
 
     /// Like `encode`, but for a disk that a restore may have taken over.
     ///
     /// # Errors
     /// Same as [`Identity::encode`].
-    pub fn encode_owned(&self, owner: Owner) -> Result<Vec<u8>, IdentityError> {
+    pub fn encode_owned(&self, owner: DiskOwner) -> Result<Vec<u8>, IdentityError> {
         self.validate().map_err(IdentityError::Invalid)?;
         if owner.cluster.0 == [0; 16] || !owner.has_taken_over() && owner.cluster != self.cluster {
             return Err(IdentityError::Invalid("its owner is not a restored cluster"));
@@ -143,7 +143,7 @@ impl Identity {
     ///
     /// # Errors
     /// Same as [`Identity::decode`].
-    pub fn decode_owned(bytes: &[u8]) -> Result<(Identity, Owner), IdentityError> {
+    pub fn decode_owned(bytes: &[u8]) -> Result<(Identity, DiskOwner), IdentityError> {
         let damaged = IdentityError::Damaged;
         if bytes.get(..8) != Some(&MAGIC[..]) {
             return Err(damaged("it does not begin with EGGSDISK"));
@@ -186,7 +186,7 @@ impl Identity {
         identity.validate().map_err(damaged)?;
         let owner = match version {
             OWNED_FORMAT => decode_owner(owner).ok_or(damaged("its owner is not a restored cluster"))?,
-            _ => Owner::first(identity.cluster),
+            _ => DiskOwner::first(identity.cluster),
         };
         Ok((identity, owner))
     }
@@ -220,9 +220,9 @@ fn owner_bytes(version: u32) -> usize {
     if version == OWNED_FORMAT { OWNER } else { 0 }
 }
 
-fn decode_owner(bytes: &[u8]) -> Option<Owner> {
+fn decode_owner(bytes: &[u8]) -> Option<DiskOwner> {
     let cluster = ClusterId::from_bytes(bytes.get(..16)?)?;
-    let owner = Owner { cluster, restores: u32_at(bytes, 16)? };
+    let owner = DiskOwner { cluster, restores: u32_at(bytes, 16)? };
     owner.has_taken_over().then_some(owner)
 }
 
@@ -239,7 +239,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    const RESTORED: Owner = Owner { cluster: ClusterId([0x77; 16]), restores: 2 };
+    const RESTORED: DiskOwner = DiskOwner { cluster: ClusterId([0x77; 16]), restores: 2 };
 
     fn identity() -> Identity {
         Identity {
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_version_is_told_from_damage() {
+    fn newer_version_is_distinguished_from_damage() {
         let mut bytes = identity().encode().unwrap();
         bytes[8] = 5;
         assert_eq!(Identity::decode(&bytes), Err(IdentityError::Newer { found: 5 }));
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn what_could_not_be_read_back_is_not_written() {
+    fn invalid_identity_is_not_encoded() {
         for bad in [
             Identity { service: BlockServiceId(0), ..identity() },
             Identity { storage_class: CLASS_INLINE, ..identity() },
@@ -315,11 +315,11 @@ mod tests {
         ] {
             assert!(matches!(bad.encode(), Err(IdentityError::Invalid(_))), "{bad:?}");
         }
-        assert!(identity().encode_owned(Owner { restores: 0, ..RESTORED }).is_err());
+        assert!(identity().encode_owned(DiskOwner { restores: 0, ..RESTORED }).is_err());
     }
 
     #[test]
-    fn every_flipped_bit_and_every_cut_is_found() {
+    fn every_bit_flip_and_truncation_is_detected() {
         for good in [identity().encode().unwrap(), identity().encode_owned(RESTORED).unwrap()] {
             for bit in 0..good.len() * 8 {
                 let mut bytes = good.clone();
@@ -351,7 +351,7 @@ mod tests {
         }
 
         #[test]
-        fn what_is_written_is_read(
+        fn identity_round_trips(
             service in 1u64.., class in 2u8.., domain in "[a-zäöü0-9.-]{1,20}",
             key in any::<[u8; 32]>(), cluster in any::<[u8; 16]>(), at in any::<u64>(),
         ) {

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use eggs_proto::BlockId;
 
-use crate::holes::Freeing;
+use crate::holes::HoleGranularity;
 use crate::record::Extent;
 
 /// Maximum number of blocks on one disk, regardless of memory, because compaction scans the whole index for
@@ -164,18 +164,24 @@ impl Index {
     /// A file system that frees only whole extents does not free the hole if its record shares an extent with
     /// other records. That happens to records from earlier releases, and in segments that were copied or
     /// defragmented. No unprivileged call reveals this, so the hole counts as doubtful.
-    pub fn punched(&mut self, segment: u32, bytes: u32, freeing: Freeing) {
+    pub fn punched(&mut self, segment: u32, bytes: u32, freeing: HoleGranularity) {
         self.grow(segment, -i64::from(bytes));
-        if freeing == Freeing::Extents {
+        if freeing == HoleGranularity::Extents {
             self.segments.entry(segment).or_default().doubtful_bytes += u64::from(bytes);
         }
     }
 
     /// Sets the space of a segment from its file's length and allocated bytes. Space after the end does not
     /// count, because XFS preallocates it and reclaims it automatically.
-    pub fn measured_file(&mut self, segment: u32, length: u64, allocated_bytes: u64, freeing: Freeing) {
+    pub fn measured_file(
+        &mut self,
+        segment: u32,
+        length: u64,
+        allocated_bytes: u64,
+        freeing: HoleGranularity,
+    ) {
         self.measured(segment, allocated_bytes.min(length));
-        if freeing == Freeing::Extents {
+        if freeing == HoleGranularity::Extents {
             self.segments.entry(segment).or_default().doubtful_bytes = length.saturating_sub(allocated_bytes);
         }
     }
@@ -287,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_offers_less_room_in_the_last_tenth_of_its_blocks() {
+    fn offered_space_shrinks_in_last_tenth_of_block_limit() {
         let offered = [0, 900, 950, 1000, 5000].map(|blocks| offered_bytes(600, blocks, 1000));
         assert_eq!(offered, [600, 600, 300, 0, 0]);
         assert_eq!(offered_bytes(u64::MAX, 0, u64::MAX), u64::MAX);
@@ -320,9 +326,11 @@ mod tests {
 
     #[test]
     fn doubtful_holes_are_compacted_when_they_are_half_of_a_segment() {
-        for (freeing, hole_mib, victim) in
-            [(Freeing::Pages, 9, None), (Freeing::Extents, 7, None), (Freeing::Extents, 9, Some(1))]
-        {
+        for (freeing, hole_mib, victim) in [
+            (HoleGranularity::Pages, 9, None),
+            (HoleGranularity::Extents, 7, None),
+            (HoleGranularity::Extents, 9, Some(1)),
+        ] {
             let mut index = Index::default();
             index.put(BlockId(1), place(1, 0, 8 << 20));
             index.seal(1);
@@ -342,13 +350,13 @@ mod tests {
     fn space_after_the_end_of_a_segment_is_not_dead() {
         let mut index = Index::default();
         index.put(BlockId(1), place(1, 0, 8 << 20));
-        index.measured_file(1, index.totals().used_bytes, 16 << 20, Freeing::Pages);
+        index.measured_file(1, index.totals().used_bytes, 16 << 20, HoleGranularity::Pages);
         assert_eq!(index.totals().dead_bytes, 0);
     }
 
     proptest! {
         #[test]
-        fn the_sums_are_those_of_the_blocks(
+        fn totals_match_the_blocks(
             steps in proptest::collection::vec((0u8..4, 0u64..8, 0u32..3, 1u32..100_000), 0..60)
         ) {
             let mut index = Index::default();

@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_in_the_middle_is_told_from_a_torn_tail() {
+    fn damage_in_the_middle_is_distinguished_from_torn_tail() {
         let good = encoded(&entries());
         for at in 0..good.len() {
             let mut bytes = good.clone();
@@ -202,7 +202,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn hostile_journals_are_no_trouble(mut bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
+        fn arbitrary_journal_bytes_do_not_panic(mut bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
             if bytes.len() >= 32 {
                 bytes[..32].copy_from_slice(&head(SERVICE));
             }

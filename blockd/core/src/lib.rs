@@ -65,7 +65,7 @@ pub mod recovery;
 pub mod write_health;
 
 pub use admission::{Receiving, WriteAdmission};
-pub use fence::Owner;
+pub use fence::DiskOwner;
 pub use identity::{DISK_FORMAT, Identity, IdentityError};
 pub use index::{Index, Location, Totals};
 pub use record::{Extent, Record};

@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_takeover_outdates_what_earlier_clusters_have_written() {
+    fn takeover_invalidates_objects_of_earlier_clusters() {
         let first = stamped(claim(None, &[1]), 0);
         let restored = stamped(claim(None, &[2]), 1);
         assert_eq!(first, claim(None, &[1]));
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_without_birthmarks_changes_only_a_bucket_without_an_owner() {
+    fn cluster_without_fingerprints_may_modify_only_unowned_bucket() {
         assert_eq!(decide(None, &BTreeSet::new()), Ownership::Ours);
         assert_eq!(decide(Some(&claim(None, &[1])), &BTreeSet::new()), Ownership::Foreign);
     }

@@ -424,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_and_every_other_place_is_found() {
+    fn bit_flips_and_misplaced_headers_are_detected() {
         let good = record().encode(seal(), 7, 4096);
         for bit in 0..RECORD_HEADER_BYTES * 8 {
             let mut bytes = good;
@@ -440,7 +440,7 @@ mod tests {
     }
 
     #[test]
-    fn small_blocks_cost_little_and_large_ones_begin_on_a_page() {
+    fn small_blocks_are_packed_and_large_blocks_page_aligned() {
         assert_eq!(Extent::new(0, 1), Extent { offset: 0, data_at: 68, end: 128 });
         assert_eq!(Extent::new(128, 1024), Extent { offset: 128, data_at: 196, end: 1280 });
         assert_eq!(Extent::new(64, 65_536), Extent { offset: 64, data_at: 4096, end: 4096 + 65_536 });
@@ -451,7 +451,7 @@ mod tests {
 
     /// A journal may contain any offset, including offsets beyond the largest segment.
     #[test]
-    fn a_place_beyond_every_segment_has_no_hole() {
+    fn offset_near_u32_max_has_no_hole() {
         for offset in [u32::MAX - 64, u32::MAX - 63, u32::MAX] {
             assert_eq!(Extent::new(offset, 65_536).hole(), None, "{offset}");
         }
@@ -480,7 +480,7 @@ mod tests {
         }
 
         #[test]
-        fn sums_do_not_depend_on_the_pieces_and_find_a_flipped_bit(
+        fn page_sums_ignore_chunking_and_detect_bit_flips(
             bytes in proptest::collection::vec(any::<u8>(), 1..20_000),
             cut in 1usize..9999,
             bit in any::<proptest::sample::Index>(),
@@ -505,7 +505,7 @@ mod tests {
         }
 
         #[test]
-        fn hostile_headers_are_an_error_or_read_back(
+        fn hostile_headers_are_rejected_or_round_trip(
             bytes in proptest::collection::vec(any::<u8>(), RECORD_HEADER_BYTES),
             help in any::<bool>(),
         ) {

@@ -297,12 +297,12 @@ mod tests {
 
     /// A segment in memory, written as the store writes it.
     #[derive(Default, Clone)]
-    struct Written {
+    struct MemorySegment {
         bytes: Vec<u8>,
         places: Vec<(BlockId, Location)>,
     }
 
-    impl Written {
+    impl MemorySegment {
         fn add(&mut self, segment: u32, block: u64, contents: &[u8]) {
             let record = Record::block(BlockId(block), contents.len() as u32, crc32fast::hash(contents));
             let offset = self.bytes.len() as u32;
@@ -348,8 +348,8 @@ mod tests {
         (0..length as u64).map(|i| (i.wrapping_mul(n + 3) >> 3) as u8 ^ n as u8).collect()
     }
 
-    fn segment() -> Written {
-        let mut written = Written::default();
+    fn segment() -> MemorySegment {
+        let mut written = MemorySegment::default();
         for (n, length) in [10, 5000, 70_000, 64, 1].into_iter().enumerate() {
             written.add(3, n as u64, &contents(n as u64, length));
         }
@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn a_segment_without_a_journal_tells_what_it_holds() {
+    fn segment_is_recovered_without_journal() {
         let mut written = segment();
         written.erase(1);
         let mut recovery = Recovery::default();
@@ -383,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_torn_hides_nothing_behind_it() {
+    fn torn_record_does_not_hide_later_records() {
         for torn in 0..5 {
             let mut written = segment();
             let (block, place) = written.places[torn];
@@ -407,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn the_journal_is_believed() {
+    fn journal_entries_are_trusted() {
         let written = segment();
         let [first, second] = [written.places[0], written.places[1]];
         let mut recovery = Recovery::default();
@@ -444,8 +444,8 @@ mod tests {
     }
 
     #[test]
-    fn of_two_copies_a_good_one_stays() {
-        let mut copy = Written::default();
+    fn intact_copy_is_kept_when_there_are_two() {
+        let mut copy = MemorySegment::default();
         copy.add(4, 1, &contents(1, 5000));
         let block = BlockId(1);
         let original = segment().places[1].1;
@@ -481,7 +481,7 @@ mod tests {
     }
 
     #[test]
-    fn segments_that_are_gone_take_their_blocks_along() {
+    fn blocks_of_missing_segments_are_dropped() {
         let mut recovery = Recovery::default();
         for (block, place) in segment().places {
             recovery.apply(Entry::Put { block, place });
@@ -494,10 +494,10 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_look_like_a_header_are_none() {
+    fn forged_header_in_block_contents_is_ignored() {
         // The block's contents include a header that would be valid at its offset, except that it uses the
         // wrong key.
-        let mut written = Written::default();
+        let mut written = MemorySegment::default();
         let forged = Record::block(BlockId(66), 1, 0).encode(Seal { key: &[8; 32], ..SEAL }, 3, 192);
         let mut contents = vec![0; 192 - 68];
         contents.extend(forged);
@@ -512,14 +512,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn whatever_happens_to_some_bytes_the_other_blocks_are_found(
+        fn blocks_outside_a_damaged_range_are_recovered(
             lengths in proptest::collection::vec(1usize..9000, 1..12),
             at in any::<proptest::sample::Index>(),
             length in 1usize..6000,
             with in any::<u8>(),
             unreadable in any::<bool>(),
         ) {
-            let mut written = Written::default();
+            let mut written = MemorySegment::default();
             for (n, length) in lengths.iter().enumerate() {
                 written.add(3, n as u64, &contents(n as u64, *length));
             }

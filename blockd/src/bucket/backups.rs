@@ -1,7 +1,7 @@
 //! The folder `backup` of a bucket: one object for each file ([`eggs_backup_core::Place`]).
 
 use bytes::Bytes;
-use eggs_backup_core::files::{FILE_BYTES_MAX, Name};
+use eggs_backup_core::files::{BackupFileName, FILE_BYTES_MAX};
 use eggs_cloud::{ErrorKind, Metadata};
 use eggs_proto::BlockError;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
@@ -29,7 +29,7 @@ pub(crate) struct Page {
     pub next: Option<String>,
 }
 
-fn path(name: Name) -> String {
+fn path(name: BackupFileName) -> String {
     format!("{BACKUP}{name}")
 }
 
@@ -37,13 +37,13 @@ fn path(name: Name) -> String {
 pub(crate) async fn list(objects: &eggs_cloud::Bucket, page: Option<String>) -> eggs_cloud::Result<Page> {
     let page = objects.list(BACKUP, page).await?;
     let names = page.objects.into_iter().map(|object| object.name);
-    Ok(Page { names: names.filter(|name| Name::parse(name).is_some()).collect(), next: page.next })
+    Ok(Page { names: names.filter(|name| BackupFileName::parse(name).is_some()).collect(), next: page.next })
 }
 
 pub(crate) async fn read(
     objects: &eggs_cloud::Bucket,
     coding: &Coding,
-    name: Name,
+    name: BackupFileName,
 ) -> eggs_cloud::Result<Found> {
     let path = path(name);
     let bytes_max = coding.stored_size(FILE_BYTES_MAX as u64);
@@ -64,7 +64,7 @@ pub(crate) async fn read(
 async fn write(
     objects: &eggs_cloud::Bucket,
     coding: &Coding,
-    name: Name,
+    name: BackupFileName,
     bytes: Bytes,
 ) -> eggs_cloud::Result<Put> {
     let path = path(name);
@@ -83,14 +83,14 @@ async fn write(
 }
 
 impl Bucket {
-    pub async fn put_backup(&self, name: Name, bytes: Bytes) -> Answer<Put> {
+    pub async fn put_backup(&self, name: BackupFileName, bytes: Bytes) -> Answer<Put> {
         self.identity()?;
         let _place = self.take(&self.requests, 1).await?;
         self.confirm_owner().await?;
         write(&self.objects, self.coding()?, name, bytes).await.map_err(|error| self.failure(&error))
     }
 
-    pub async fn get_backup(&self, name: Name) -> Answer<Bytes> {
+    pub async fn get_backup(&self, name: BackupFileName) -> Answer<Bytes> {
         self.identity()?;
         let _place = self.take(&self.requests, 1).await?;
         match read(&self.objects, self.coding()?, name).await.map_err(|error| self.failure(&error))? {
@@ -106,7 +106,7 @@ impl Bucket {
         list(&self.objects, page).await.map_err(|error| self.failure(&error))
     }
 
-    pub async fn delete_backups(&self, names: Vec<Name>) -> Answer<()> {
+    pub async fn delete_backups(&self, names: Vec<BackupFileName>) -> Answer<()> {
         self.identity()?;
         let deletions = names.into_iter().map(|name| self.delete(path(name))).collect::<Vec<_>>();
         stream::iter(deletions).buffer_unordered(BUCKET_BATCH_MAX).try_collect().await

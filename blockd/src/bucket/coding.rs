@@ -18,7 +18,7 @@ use std::fmt;
 use std::ops::Range;
 
 use bytes::Bytes;
-use eggs_blockd_core::Owner;
+use eggs_blockd_core::DiskOwner;
 use eggs_blockd_core::bucket_identity::BucketIdentity;
 use eggs_cloud::ErrorKind;
 use eggs_proto::{BlockServiceId, ClusterId, mac};
@@ -63,7 +63,7 @@ pub(super) fn new_identity(cluster: ClusterId, address: &str, key: Option<&Bucke
     let plain = mac::bucket_id(cluster, address);
     let service = key.map_or(plain, |_| BlockServiceId((plain.0 & !LOWER_HALF) | ENCRYPTED_ID));
     let fingerprint = key.map(|key| fingerprint(key, service));
-    BucketIdentity { formatted_by: cluster, service, owner: Owner::first(cluster), fingerprint }
+    BucketIdentity { formatted_by: cluster, service, owner: DiskOwner::first(cluster), fingerprint }
 }
 
 /// By this the identity tells the right key from a wrong one.
@@ -268,7 +268,7 @@ mod tests {
         let formatted_by = ClusterId([1; 16]);
         let service = BlockServiceId(service);
         let fingerprint = Some(fingerprint(&key(), service));
-        BucketIdentity { formatted_by, service, owner: Owner::first(formatted_by), fingerprint }
+        BucketIdentity { formatted_by, service, owner: DiskOwner::first(formatted_by), fingerprint }
     }
 
     fn coding(service: u64) -> Coding {

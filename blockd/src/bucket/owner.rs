@@ -11,7 +11,7 @@ use eggs_proto::{BlockError, pb};
 use tokio::time::timeout;
 
 use super::identity::{LOOK_MAX, Unusable, read_text};
-use super::watch::Standing;
+use super::watch::BucketStanding;
 use super::{Answer, Bucket, path};
 use crate::disk::Refusal;
 
@@ -38,7 +38,7 @@ pub(crate) async fn outdated(
 impl Bucket {
     /// Stores the cluster fingerprints and leader epochs from `map`. Keeps the known ones if the map has no
     /// fingerprints, as is the case with a new leader's map.
-    pub(super) fn learn_birthmarks(&self, map: &pb::ClusterMapReply) {
+    pub(super) fn update_fingerprints(&self, map: &pb::ClusterMapReply) {
         let marks = birthmarks(map);
         if !marks.is_empty() {
             let mut state = self.state.lock();
@@ -47,11 +47,11 @@ impl Bucket {
         }
     }
 
-    pub(super) async fn refresh_birthmarks(&self) {
+    pub(super) async fn refresh_fingerprints(&self) {
         if let Some(registry) = self.registry.get()
             && let Ok(Ok(map)) = timeout(LOOK_MAX, registry.map(false)).await
         {
-            self.learn_birthmarks(&map);
+            self.update_fingerprints(&map);
         }
     }
 
@@ -65,12 +65,12 @@ impl Bucket {
 
     /// Checks the ownership again, and rejects a change unless this cluster owns the bucket now.
     pub(super) async fn confirm_owner(&self) -> Answer<()> {
-        self.look_at_owner().await.map_err(|why| self.refusal(BlockError::Busy, why))?;
+        self.refresh_owner().await.map_err(|why| self.refusal(BlockError::Busy, why))?;
         self.check_owner()
     }
 
     /// Determines the current owner of the bucket. Callers that wait at the same time share one check.
-    pub(super) async fn look_at_owner(&self) -> Result<(), Unusable> {
+    pub(super) async fn refresh_owner(&self) -> Result<(), Unusable> {
         let asked_at = Instant::now();
         let mut last = self.owner_look.lock().await;
         if let Some((_, outcome)) = last.as_ref().filter(|(began, _)| *began > asked_at) {
@@ -83,14 +83,14 @@ impl Bucket {
     }
 
     async fn settle_owner(&self) -> Result<(), Unusable> {
-        let foreign = match self.look_at_identity().await? {
-            Standing::Ours { restores } => {
+        let foreign = match self.check_identity().await? {
+            BucketStanding::Ours { restores } => {
                 let is_foreign = self.settle_copies(restores).await? == Ownership::Foreign;
                 is_foreign.then(|| FOREIGN.to_owned())
             }
-            Standing::TakenOver(why) => Some(why),
+            BucketStanding::TakenOver(why) => Some(why),
             // Store the reason now, so that `note_foreign` sees no change and does not log an error.
-            Standing::Borrowed => {
+            BucketStanding::Borrowed => {
                 Some(self.state.lock().foreign.insert(eggs_proto::backups::READ_ONLY.to_owned()).clone())
             }
         };
@@ -129,7 +129,7 @@ impl Bucket {
         }
         // Another host of this cluster may have claimed the bucket using a newer cluster map.
         if self.check_owner().is_ok() && ownership(&owner) == Ownership::Foreign {
-            self.refresh_birthmarks().await;
+            self.refresh_fingerprints().await;
         }
         Ok(ownership(&owner))
     }
@@ -146,10 +146,10 @@ impl Bucket {
     /// Records a conflict after a write found that the block already exists with different contents. The
     /// block now becomes garbage, so no host may erase anything until an administrator has decided which
     /// cluster owns the object.
-    pub(super) async fn dispute(&self, block: u64) -> Refusal {
+    pub(super) async fn record_conflict(&self, block: u64) -> Refusal {
         self.state.lock().conflict = Some(block);
         // If recording the conflict fails, the next ownership check retries.
-        let unrecorded = self.look_at_owner().await.err().map(|why| why.to_string());
+        let unrecorded = self.refresh_owner().await.err().map(|why| why.to_string());
         let object = path(block);
         tracing::error!(bucket = %self.objects.address(), object, unrecorded, "a new block exists already, with other bytes");
         self.refusal(BlockError::ReadOnly, format_args!("{object} exists already: {FOREIGN}"))

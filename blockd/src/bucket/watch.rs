@@ -8,9 +8,9 @@
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
-use eggs_blockd_core::fence::{Verdict, decide, is_listed};
+use eggs_blockd_core::fence::{FenceDecision, decide, is_listed};
 use eggs_blockd_core::owner::birthmarks;
-use eggs_blockd_core::{Identity, Owner};
+use eggs_blockd_core::{DiskOwner, Identity};
 use eggs_cloud::OldVersions;
 use eggs_daemon::Secret;
 use eggs_daemon::registry::Registry;
@@ -26,8 +26,8 @@ use super::{BLOCKS, Bucket, BucketKey, Coding, owner};
 const FAILURE_DOMAIN: &str = "cloud";
 /// Interval between reads of the identity and the owner while the bucket is reachable. These reads cost a few
 /// dollars a year. `POLL_INTERVAL_WHILE_DOWN` applies while the bucket is down.
-pub(crate) const LOOK_EVERY: Duration = Duration::from_secs(10);
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(10);
+const POLL_INTERVAL_WHILE_DOWN: Duration = Duration::from_secs(1);
 /// Minimum interval between two counts of the blocks. The interval is also at least `COUNT_PAUSE_PER_PAGE`
 /// for each page of the listing.
 const COUNT_PAUSE_MIN: Duration = Duration::from_secs(60);
@@ -42,9 +42,9 @@ const VERSIONS_PER_SECOND: u64 = 100;
 
 /// The expected values against which the object `identity` is checked.
 #[derive(Debug)]
-pub(super) struct Expected {
+pub(super) struct ExpectedIdentity {
     service: BlockServiceId,
-    ours: Owner,
+    ours: DiskOwner,
     /// Whether the registry listed the block service when this process started.
     is_listed: bool,
     is_borrowed: bool,
@@ -53,7 +53,7 @@ pub(super) struct Expected {
 
 /// Ownership of a bucket that this cluster knows.
 #[derive(Debug)]
-pub(super) enum Standing {
+pub(super) enum BucketStanding {
     /// This cluster owns the bucket. `restores` is the restore count in the bucket's identity.
     Ours { restores: u32 },
     /// A restore has taken the bucket from this cluster. Holds a human-readable explanation.
@@ -81,11 +81,11 @@ impl Bucket {
             }
         };
         let key = BucketKey::from_environment()?;
-        let ours = Owner::of_map(registry.cluster(), &map);
+        let ours = DiskOwner::of_map(registry.cluster(), &map);
         let identified = Box::pin(self.identify(&map, ours, secret, key.as_ref())).await;
         let identity = identified.map_err(|why| format!("{address}: {why}"))?;
         let service = identity.service;
-        self.expected.get_or_init(|| Expected {
+        self.expected.get_or_init(|| ExpectedIdentity {
             service,
             ours,
             is_listed: is_listed(&map, service),
@@ -93,8 +93,8 @@ impl Bucket {
             key,
         });
         self.registry.get_or_init(|| registry.clone());
-        self.learn_birthmarks(&map);
-        match self.look_at_owner().await {
+        self.update_fingerprints(&map);
+        match self.refresh_owner().await {
             Err(why @ (Unusable::KeyMissing | Unusable::WrongKey)) => {
                 return Err(format!("{address}: {why}"));
             }
@@ -102,16 +102,16 @@ impl Bucket {
         }
         self.identity.get_or_init(|| identity);
         tokio::select! {
-            never = self.keep_looking() => Ok(never),
+            never = self.poll_owner() => Ok(never),
             never = self.keep_counting() => Ok(never),
-            never = self.keep_looking_for_versions() => Ok(never),
+            never = self.poll_old_versions() => Ok(never),
         }
     }
 
     async fn identify(
         &self,
         map: &pb::ClusterMapReply,
-        ours: Owner,
+        ours: DiskOwner,
         secret: &Secret,
         bucket_key: Option<&BucketKey>,
     ) -> Result<Identity, Unusable> {
@@ -149,7 +149,7 @@ impl Bucket {
     async fn find_or_write_identity(
         &self,
         map: &pb::ClusterMapReply,
-        ours: Owner,
+        ours: DiskOwner,
         key: Option<&BucketKey>,
     ) -> Result<BlockServiceId, Unusable> {
         let found = match identity::read(&self.objects).await {
@@ -157,34 +157,37 @@ impl Bucket {
             found => found?,
         };
         match decide(found.owner, ours, is_listed(map, found.service)) {
-            Verdict::Use | Verdict::TakeOver => Ok(found.service),
-            Verdict::Refuse => Err(Unusable::Failed(found.owner.refusal(ours.cluster))),
+            FenceDecision::Use | FenceDecision::TakeOver => Ok(found.service),
+            FenceDecision::Refuse => Err(Unusable::Failed(found.owner.refusal(ours.cluster))),
         }
     }
 
     /// Checks that the bucket is reachable, has the expected identity, and has not been taken over.
     pub(super) async fn look(&self) -> Result<(), Unusable> {
-        match Box::pin(self.look_at_identity()).await? {
-            Standing::Ours { .. } | Standing::Borrowed => Ok(()),
-            Standing::TakenOver(why) => Err(Unusable::Failed(why)),
+        match Box::pin(self.check_identity()).await? {
+            BucketStanding::Ours { .. } | BucketStanding::Borrowed => Ok(()),
+            BucketStanding::TakenOver(why) => Err(Unusable::Failed(why)),
         }
     }
 
     /// Reads the identity, and takes the bucket over if this cluster was restored from its owner (BK-5).
-    pub(super) async fn look_at_identity(&self) -> Result<Standing, Unusable> {
+    pub(super) async fn check_identity(&self) -> Result<BucketStanding, Unusable> {
         let expected =
             self.expected.get().ok_or_else(|| Unusable::Failed("it is being opened".to_owned()))?;
         let mut found = identity::read(&self.objects).await?;
         let verdict = decide(found.owner, expected.ours, expected.is_listed);
-        let is_foreign = verdict == Verdict::Refuse && !found.owner.has_taken_over() && !expected.is_borrowed;
+        let is_foreign =
+            verdict == FenceDecision::Refuse && !found.owner.has_taken_over() && !expected.is_borrowed;
         if found.service != expected.service || is_foreign {
             return Err(Unusable::Unknown);
         }
         self.learn_coding(&Coding::of(&found, expected.key.as_ref())?, expected)?;
         match verdict {
-            _ if expected.is_borrowed => return Ok(Standing::Borrowed),
-            Verdict::Refuse => return Ok(Standing::TakenOver(found.owner.refusal(expected.ours.cluster))),
-            Verdict::TakeOver => {
+            _ if expected.is_borrowed => return Ok(BucketStanding::Borrowed),
+            FenceDecision::Refuse => {
+                return Ok(BucketStanding::TakenOver(found.owner.refusal(expected.ours.cluster)));
+            }
+            FenceDecision::TakeOver => {
                 found.owner = expected.ours;
                 identity::write(&self.objects, &found).await?;
                 let bucket = self.objects.address();
@@ -193,16 +196,16 @@ impl Bucket {
                     self.objects.within(LOOK_MAX).delete(path).await?;
                 }
             }
-            Verdict::Use => {}
+            FenceDecision::Use => {}
         }
         let restores = found.owner.restores;
         self.state.lock().seen = Some(found);
-        Ok(Standing::Ours { restores })
+        Ok(BucketStanding::Ours { restores })
     }
 
     /// Records the bucket's coding (its encryption) when it is first seen, and fails if it changes later
     /// (BL-14).
-    fn learn_coding(&self, found: &Coding, expected: &Expected) -> Result<(), Unusable> {
+    fn learn_coding(&self, found: &Coding, expected: &ExpectedIdentity) -> Result<(), Unusable> {
         let known = self.coding.get_or_init(|| {
             if expected.key.is_some() && !found.is_encrypted() {
                 let bucket = self.objects.address();
@@ -217,7 +220,7 @@ impl Bucket {
         }
     }
 
-    async fn keep_looking(&self) -> Infallible {
+    async fn poll_owner(&self) -> Infallible {
         let mut has_probed = false;
         loop {
             let is_down = self.state.lock().problem.is_some();
@@ -226,9 +229,9 @@ impl Bucket {
                 has_probed = true;
                 self.objects.within(LOOK_MAX).try_conditions(IDENTITY, seen.encode().into()).await;
             }
-            sleep(if is_down { LOOK_AGAIN } else { LOOK_EVERY }).await;
-            self.refresh_birthmarks().await;
-            self.note(self.look_at_owner().await);
+            sleep(if is_down { POLL_INTERVAL_WHILE_DOWN } else { POLL_INTERVAL }).await;
+            self.refresh_fingerprints().await;
+            self.note(self.refresh_owner().await);
         }
     }
 
@@ -242,7 +245,7 @@ impl Bucket {
         }
     }
 
-    async fn keep_looking_for_versions(&self) -> Infallible {
+    async fn poll_old_versions(&self) -> Infallible {
         let mut pause = VERSIONS_PAUSE_MIN;
         loop {
             let before = self.state.lock().erased_blocks;

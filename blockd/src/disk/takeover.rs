@@ -1,8 +1,8 @@
 //! Takes over a disk of the cluster from which this one was restored, if the disk was not available to the
 //! restore itself (BK-5).
 
-use eggs_blockd_core::Owner;
-use eggs_blockd_core::fence::{Verdict, decide, is_listed};
+use eggs_blockd_core::DiskOwner;
+use eggs_blockd_core::fence::{FenceDecision, decide, is_listed};
 use eggs_proto::pb;
 
 use super::Disk;
@@ -19,8 +19,8 @@ impl Disk {
     /// Makes this cluster the owner of the disk if `map` allows it, and otherwise changes nothing. Returns
     /// whether the disk was taken over. This function may block.
     pub(crate) fn take_over(&self, map: &pb::ClusterMapReply) -> bool {
-        let ours = Owner::of_map(self.cluster, map);
-        let may = |service, owner| decide(owner, ours, is_listed(map, service)) == Verdict::TakeOver;
+        let ours = DiskOwner::of_map(self.cluster, map);
+        let may = |service, owner| decide(owner, ours, is_listed(map, service)) == FenceDecision::TakeOver;
         // Do not even lock a disk that cannot be taken over.
         if !owned_identity(self.path()).is_some_and(|(identity, owner)| may(identity.service, owner)) {
             return false;
@@ -42,13 +42,13 @@ impl Disk {
     /// Takes over a missing disk of a running service, and then serves it. Returns immediately if the disk is
     /// already being checked.
     pub(crate) fn take_over_and_serve(&self, map: &pb::ClusterMapReply) {
-        if !self.begin_to_look() {
+        if !self.begin_check() {
             return;
         }
         if self.take_over(map) {
-            self.look_for();
+            self.try_reopen();
         }
-        self.looked();
+        self.end_check();
     }
 
     /// Returns the reason why a disk that this cluster should take over is still foreign.

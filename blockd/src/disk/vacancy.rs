@@ -28,7 +28,7 @@ pub enum Vacant {
 
 /// Identifies this process when it asks the cluster about missing disks.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Asker {
+pub(crate) struct QueryingProcess {
     /// The address that this process registers.
     pub address: String,
     /// The time of this process's first query, by the registry's clock. A disk that has sent no heartbeat
@@ -36,7 +36,7 @@ pub(crate) struct Asker {
     pub since: u64,
 }
 
-impl Asker {
+impl QueryingProcess {
     /// Returns whether another process serves the disk and has sent a heartbeat since this process first
     /// asked.
     pub fn is_elsewhere(&self, info: &pb::BlockServiceInfo) -> bool {
@@ -51,7 +51,7 @@ impl Asker {
 
 /// A configured disk path on this host.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Site<'a> {
+pub(crate) struct DiskSite<'a> {
     pub path: &'a Path,
     pub failure_domain: &'a str,
     pub replaced: &'a [BlockServiceId],
@@ -59,7 +59,7 @@ pub(crate) struct Site<'a> {
 
 /// The cluster's record of which disk was at a path.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) enum Memory<'a> {
+pub(crate) enum RememberedDisk<'a> {
     /// No disk is missing from this path.
     Nothing,
     /// A disk either was at this path, or is at the same path on another host. In the latter case the cluster
@@ -69,8 +69,8 @@ pub(crate) enum Memory<'a> {
     Disk(&'a pb::BlockServiceInfo),
 }
 
-impl Site<'_> {
-    pub fn recall<'a>(&self, map: &'a pb::ClusterMapReply, asker: &Asker) -> Memory<'a> {
+impl DiskSite<'_> {
+    pub fn recall<'a>(&self, map: &'a pb::ClusterMapReply, asker: &QueryingProcess) -> RememberedDisk<'a> {
         let here = |info: &&pb::BlockServiceInfo| {
             Path::new(&info.path) == self.path
                 && (host(&info.address) == host(&asker.address) || info.failure_domain == self.failure_domain)
@@ -78,9 +78,9 @@ impl Site<'_> {
                 && !asker.is_elsewhere(info)
         };
         match map.block_services.iter().filter(here).max_by_key(|info| info.registered_at) {
-            None => Memory::Nothing,
-            Some(info) if asker.is_free(info) => Memory::Disk(info),
-            Some(_) => Memory::Unclear,
+            None => RememberedDisk::Nothing,
+            Some(info) if asker.is_free(info) => RememberedDisk::Disk(info),
+            Some(_) => RememberedDisk::Unclear,
         }
     }
 }
@@ -116,7 +116,7 @@ impl Disk {
 
     /// Decides from the cluster map whether a missing disk is lost or new. Returns true if a new disk must be
     /// formatted.
-    pub(crate) fn settle(&self, map: &pb::ClusterMapReply, asker: &Asker) -> bool {
+    pub(crate) fn settle(&self, map: &pb::ClusterMapReply, asker: &QueryingProcess) -> bool {
         if !self.is_missing() {
             return false;
         }
@@ -134,37 +134,37 @@ impl Disk {
                 self.ids.lock().remove(&id);
             }
         }
-        let place = Site { path: self.path(), failure_domain: &self.config.failure_domain, replaced };
+        let place = DiskSite { path: self.path(), failure_domain: &self.config.failure_domain, replaced };
         let memory = place.recall(map, asker);
         self.state.lock().missed = match memory {
-            Memory::Disk(info) => Some(BlockServiceId(info.id)),
-            Memory::Nothing | Memory::Unclear => None,
+            RememberedDisk::Disk(info) => Some(BlockServiceId(info.id)),
+            RememberedDisk::Nothing | RememberedDisk::Unclear => None,
         };
         match memory {
-            Memory::Disk(info) if info.storage_class == u32::from(self.config.storage_class) => {
+            RememberedDisk::Disk(info) if info.storage_class == u32::from(self.config.storage_class) => {
                 if let Ok(key) = <[u8; 32]>::try_from(info.key.as_ref()) {
                     self.remember(BlockServiceId(info.id), key);
                 }
                 false
             }
-            Memory::Nothing => asks && self.id().is_none(),
-            Memory::Disk(_) | Memory::Unclear => false,
+            RememberedDisk::Nothing => asks && self.id().is_none(),
+            RememberedDisk::Disk(_) | RememberedDisk::Unclear => false,
         }
     }
 
     /// Formats a new disk if the directory has none, and otherwise changes nothing. This function may block.
     /// Returns immediately if the disk is already being checked.
     pub(crate) fn make_new(&self) {
-        if !self.begin_to_look() {
+        if !self.begin_check() {
             return;
         }
         if matches!(inspect(self.path()), Ok(Contents::Absent | Contents::Empty)) {
             match self.format() {
-                Ok(()) => self.look_for(),
+                Ok(()) => self.try_reopen(),
                 Err(error) => self.lose(&error.problem.to_string()),
             }
         }
-        self.looked();
+        self.end_check();
     }
 }
 
@@ -173,9 +173,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_place_is_that_of_a_disk_which_was_there_and_is_nowhere_else() {
-        let asker = Asker { address: "a:5003".to_owned(), since: 100 };
-        let place = Site { path: Path::new("/disks/0"), failure_domain: "rack", replaced: &[] };
+    fn path_recalls_its_former_disk_unless_served_elsewhere() {
+        let asker = QueryingProcess { address: "a:5003".to_owned(), since: 100 };
+        let place = DiskSite { path: Path::new("/disks/0"), failure_domain: "rack", replaced: &[] };
         let info = |id, path: &str, address: &str, flags| pb::BlockServiceInfo {
             id,
             path: path.to_owned(),
@@ -186,12 +186,12 @@ mod tests {
             last_seen: 100,
             ..Default::default()
         };
-        let found = |place: Site<'_>, block_services: &[pb::BlockServiceInfo]| {
+        let found = |place: DiskSite<'_>, block_services: &[pb::BlockServiceInfo]| {
             let map = pb::ClusterMapReply { block_services: block_services.to_vec(), ..Default::default() };
             match place.recall(&map, &asker) {
-                Memory::Nothing => "nothing".to_owned(),
-                Memory::Unclear => "unclear".to_owned(),
-                Memory::Disk(info) => info.id.to_string(),
+                RememberedDisk::Nothing => "nothing".to_owned(),
+                RememberedDisk::Unclear => "unclear".to_owned(),
+                RememberedDisk::Disk(info) => info.id.to_string(),
             }
         };
         assert_eq!(found(place, &[info(1, "/disks/1", "a:5003", STALE)]), "nothing", "another place");
@@ -204,12 +204,12 @@ mod tests {
         assert_eq!(found(place, &[heard]), "nothing", "it is there");
         let silent = pb::BlockServiceInfo { flags: STALE, ..other };
         assert_eq!(found(place, std::slice::from_ref(&silent)), "1");
-        assert_eq!(found(Site { failure_domain: "a", ..place }, &[silent]), "nothing", "of another host");
+        assert_eq!(found(DiskSite { failure_domain: "a", ..place }, &[silent]), "nothing", "of another host");
 
         let both = [info(3, "/disks/0", "a:5003", STALE), info(2, "/disks/0", "a:5003", STALE)];
         assert_eq!(found(place, &both), "3");
         let replaced = [BlockServiceId(3), BlockServiceId(2)];
-        assert_eq!(found(Site { replaced: &replaced[..1], ..place }, &both), "2");
-        assert_eq!(found(Site { replaced: &replaced, ..place }, &both), "nothing");
+        assert_eq!(found(DiskSite { replaced: &replaced[..1], ..place }, &both), "2");
+        assert_eq!(found(DiskSite { replaced: &replaced, ..place }, &both), "nothing");
     }
 }

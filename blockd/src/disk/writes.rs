@@ -41,7 +41,7 @@ impl Disk {
 
     /// Marks the disk if its file system has stopped accepting writes, and probes a marked disk when a probe
     /// is due. This function may block.
-    pub(super) fn look_at_writes(&self, store: &Store) {
+    pub(super) fn check_writes(&self, store: &Store) {
         let (is_marked, is_due) = {
             let writes = &self.state.lock().writes;
             (writes.error().is_some(), writes.is_probe_due(STOPWATCH.now()))

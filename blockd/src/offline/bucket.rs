@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use eggs_backup_core::files::Name;
-use eggs_backup_core::{Place, PlaceError};
-use eggs_blockd_core::Owner;
+use eggs_backup_core::files::BackupFileName;
+use eggs_backup_core::{BackupStorage, PlaceError};
+use eggs_blockd_core::DiskOwner;
 use eggs_blockd_core::bucket_identity::BucketIdentity;
 use eggs_proto::{BlockServiceId, ClusterId};
 use futures_util::future::BoxFuture;
@@ -14,11 +14,11 @@ use parking_lot::Mutex;
 
 use super::{OfflineError, next_owner, only_read};
 use crate::bucket::backups::{self, Found};
-use crate::bucket::{BucketKey, Coding, LOOK_EVERY, identity, owner};
+use crate::bucket::{BucketKey, Coding, POLL_INTERVAL, identity, owner};
 
 /// Time that a host of the old cluster needs to notice a takeover: its registry request times out, and it
 /// reads the bucket's identity.
-const NOTICE_MAX: Duration = LOOK_EVERY.saturating_add(Duration::from_secs(5));
+const NOTICE_MAX: Duration = POLL_INTERVAL.saturating_add(Duration::from_secs(5));
 
 /// A bucket, opened without a daemon, that may belong to any cluster.
 #[derive(Debug)]
@@ -52,7 +52,7 @@ impl OfflineBucket {
         self.identity.lock().formatted_by
     }
 
-    pub fn owner(&self) -> Owner {
+    pub fn owner(&self) -> DiskOwner {
         self.identity.lock().owner
     }
 
@@ -66,7 +66,7 @@ impl OfflineBucket {
     /// # Errors
     /// `TakenOver` if another cluster owns the bucket with at least the same restore count, and `Failed` if
     /// the bucket is unreachable.
-    pub fn take_over(&self, new: Owner) -> BoxFuture<'_, Result<(), OfflineError>> {
+    pub fn take_over(&self, new: DiskOwner) -> BoxFuture<'_, Result<(), OfflineError>> {
         Box::pin(async move {
             let restores = self.write_owner(new).await?.restores;
             // The old claim is deleted last, so a repeated call waits again unless the wait had completed.
@@ -84,7 +84,7 @@ impl OfflineBucket {
         })
     }
 
-    async fn write_owner(&self, new: Owner) -> Result<Owner, OfflineError> {
+    async fn write_owner(&self, new: DiskOwner) -> Result<DiskOwner, OfflineError> {
         let found = identity::read(&self.objects).await?;
         let opened = self.identity.lock().clone();
         let next = BucketIdentity { owner: next_owner(found.owner, new)?, ..opened };
@@ -104,13 +104,13 @@ fn failure(error: eggs_cloud::Error) -> PlaceError {
     PlaceError::Failed(error.to_string())
 }
 
-impl Place for OfflineBucket {
+impl BackupStorage for OfflineBucket {
     async fn put(&self, _: &str, _: Bytes) -> Result<(), PlaceError> {
         Err(only_read())
     }
 
     async fn get(&self, name: &str) -> Result<Bytes, PlaceError> {
-        let name = Name::parse(name).ok_or(PlaceError::Missing)?;
+        let name = BackupFileName::parse(name).ok_or(PlaceError::Missing)?;
         match backups::read(&self.objects, &self.coding, name).await.map_err(failure)? {
             Found::File(bytes) => Ok(bytes),
             Found::Missing => Err(PlaceError::Missing),

@@ -5,9 +5,9 @@ use std::os::fd::OwnedFd;
 use std::path::Path;
 
 use bytes::Bytes;
-use eggs_backup_core::files::Name;
-use eggs_backup_core::{Place, PlaceError};
-use eggs_blockd_core::{Identity, Owner};
+use eggs_backup_core::files::BackupFileName;
+use eggs_backup_core::{BackupStorage, PlaceError};
+use eggs_blockd_core::{DiskOwner, Identity};
 use eggs_proto::{BlockServiceId, ClusterId};
 use parking_lot::Mutex;
 
@@ -18,7 +18,7 @@ use crate::store::{self, BackupFolder, OpenProblem, StoreError};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Peeked {
     pub formatted_by: ClusterId,
-    pub owner: Owner,
+    pub owner: DiskOwner,
     /// Whether the disk has a backup manifest.
     pub has_backup: bool,
 }
@@ -29,7 +29,7 @@ pub fn peek(path: &Path) -> Option<Peeked> {
     let root = store::open_root(path).ok()?;
     let (identity, owner, _) = store::identity(&root).ok()?;
     let names = BackupFolder::list(&root).unwrap_or_default();
-    let has_backup = names.iter().any(|name| matches!(name, Name::Manifest(_)));
+    let has_backup = names.iter().any(|name| matches!(name, BackupFileName::Manifest(_)));
     Some(Peeked { formatted_by: identity.cluster, owner, has_backup })
 }
 
@@ -38,7 +38,7 @@ pub fn peek(path: &Path) -> Option<Peeked> {
 pub struct OfflineDisk {
     root: OwnedFd,
     identity: Identity,
-    owner: Mutex<Owner>,
+    owner: Mutex<DiskOwner>,
 }
 
 impl OfflineDisk {
@@ -73,7 +73,7 @@ impl OfflineDisk {
         self.identity.cluster
     }
 
-    pub fn owner(&self) -> Owner {
+    pub fn owner(&self) -> DiskOwner {
         *self.owner.lock()
     }
 
@@ -83,7 +83,7 @@ impl OfflineDisk {
     /// # Errors
     /// `TakenOver` if another cluster owns the disk with at least the same restore count, and `Failed` for an
     /// I/O error.
-    pub fn take_over(&self, new: Owner) -> Result<(), OfflineError> {
+    pub fn take_over(&self, new: DiskOwner) -> Result<(), OfflineError> {
         let mut owner = self.owner.lock();
         let next = next_owner(*owner, new)?;
         let bytes = self.identity.encode_owned(next).map_err(OpenProblem::from)?;
@@ -100,19 +100,19 @@ fn failure(error: StoreError) -> PlaceError {
     }
 }
 
-impl Place for OfflineDisk {
+impl BackupStorage for OfflineDisk {
     async fn put(&self, _: &str, _: Bytes) -> Result<(), PlaceError> {
         Err(only_read())
     }
 
     async fn get(&self, name: &str) -> Result<Bytes, PlaceError> {
-        let name = Name::parse(name).ok_or(PlaceError::Missing)?;
+        let name = BackupFileName::parse(name).ok_or(PlaceError::Missing)?;
         let folder = BackupFolder::open(&self.root).map_err(failure)?.ok_or(PlaceError::Missing)?;
         folder.read(name).map_err(failure)?.ok_or(PlaceError::Missing)
     }
 
     async fn list(&self) -> Result<Vec<String>, PlaceError> {
-        Ok(BackupFolder::list(&self.root).map_err(failure)?.iter().map(Name::to_string).collect())
+        Ok(BackupFolder::list(&self.root).map_err(failure)?.iter().map(BackupFileName::to_string).collect())
     }
 
     async fn delete(&self, _: &[String]) -> Result<(), PlaceError> {

@@ -29,18 +29,18 @@ const ADVICE_BYTES: u64 = 1 << 20;
 
 /// A first-in, first-out queue for the long reads of one disk.
 #[derive(Debug, Default)]
-pub(super) struct Arm {
-    counts: Mutex<Counts>,
+pub(super) struct LongReadQueue {
+    counts: Mutex<LongReadCounts>,
     has_moved: Condvar,
 }
 
 #[derive(Debug, Default)]
-struct Counts {
+struct LongReadCounts {
     arrived: u64,
     ended: u64,
 }
 
-impl Arm {
+impl LongReadQueue {
     fn in_turn(&self, read: impl FnOnce()) {
         let mut counts = self.counts.lock();
         counts.arrived += 1;
@@ -124,7 +124,7 @@ fn runs(mut places: Vec<Location>) -> Vec<(u32, Range<u32>)> {
 /// Returns the range of the segment to prefetch for the `wanted` bytes of a block. The block's checksums are
 /// stored just before its first step (`STEP_BYTES`). A long read is extended to the end of its step, because
 /// the reader will request that next. A read at the start of a photo-sized block is extended in the same way.
-pub(super) fn worth_reading(place: Location, wanted: Range<u32>) -> Range<u32> {
+pub(super) fn prefetch_range(place: Location, wanted: Range<u32>) -> Range<u32> {
     let extent = place.extent();
     let goes_on = wanted.len() >= LONG_BYTES as usize || wanted.start == 0 && place.size <= STEP_BYTES / 2;
     let end = if goes_on { wanted.end.next_multiple_of(STEP_BYTES) } else { wanted.end };
@@ -162,7 +162,7 @@ mod tests {
             let place = Location { segment: 0, offset: 640, size: size << 10, crc: 0 };
             let at = |kib: u32| place.extent().data_at + (kib << 10);
             assert_eq!(
-                worth_reading(place, wanted.start << 10..wanted.end << 10),
+                prefetch_range(place, wanted.start << 10..wanted.end << 10),
                 start.map_or(640, at)..at(end)
             );
         }

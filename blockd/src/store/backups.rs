@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use eggs_backup_core::files::{FILE_BYTES_MAX, Name};
+use eggs_backup_core::files::{BackupFileName, FILE_BYTES_MAX};
 use eggs_proto::{BlockError, Time};
 use parking_lot::Mutex;
 use rustix::fs::{self as rfs, AtFlags, Dir, Mode, OFlags};
@@ -31,33 +31,33 @@ const TIME_STEP_MAX: Duration = Duration::from_secs(3);
 
 /// In-memory state of the backup directory of an open disk.
 #[derive(Debug, Default)]
-pub(super) struct Backups {
+pub(super) struct BackupFolderState {
     /// Number of files that are counted in `bytes`. This lock is held while the directory is modified.
     files: Mutex<usize>,
     bytes: AtomicU64,
-    listed: Mutex<Option<Listed>>,
+    listed: Mutex<Option<CachedBackupListing>>,
 }
 
 /// The cached listing of the backup directory. The janitor also lists idle directories, and reading one again
 /// could spin up the drive.
 #[derive(Debug)]
-struct Listed {
-    version: Version,
-    names: Vec<Name>,
+struct CachedBackupListing {
+    version: BackupFolderVersion,
+    names: Vec<BackupFileName>,
     /// Keeping the directory open keeps its inode in the kernel's memory.
     _folder: OwnedFd,
 }
 
 /// A version of the backup directory, which changes whenever any program adds or removes a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Version {
+struct BackupFolderVersion {
     inode: u64,
     changed_at: Time,
 }
 
-impl Backups {
+impl BackupFolderState {
     /// Returns the file names, reading the directory only if it may have changed.
-    fn names(&self, folder: &BackupFolder, now: Time) -> Result<Vec<Name>, StoreError> {
+    fn names(&self, folder: &BackupFolder, now: Time) -> Result<Vec<BackupFileName>, StoreError> {
         let version = folder.version()?;
         let mut listed = self.listed.lock();
         if let Some(listed) = listed.as_ref().filter(|listed| listed.version == version) {
@@ -66,7 +66,7 @@ impl Backups {
         let names = folder.names()?;
         let is_settled = now.since(version.changed_at) > TIME_STEP_MAX;
         let kept = is_settled.then(|| folder.folder.try_clone().ok()).flatten();
-        *listed = kept.map(|kept| Listed { version, names: names.clone(), _folder: kept });
+        *listed = kept.map(|kept| CachedBackupListing { version, names: names.clone(), _folder: kept });
         Ok(names)
     }
 }
@@ -90,21 +90,21 @@ impl BackupFolder {
 
     /// Returns the sorted names of the backup files on the disk at `root`. Files with unrecognized names are
     /// skipped.
-    pub fn list(root: &OwnedFd) -> Result<Vec<Name>, StoreError> {
+    pub fn list(root: &OwnedFd) -> Result<Vec<BackupFileName>, StoreError> {
         BackupFolder::open(root)?.map_or(Ok(Vec::new()), |folder| folder.names())
     }
 
-    fn version(&self) -> Result<Version, StoreError> {
+    fn version(&self) -> Result<BackupFolderVersion, StoreError> {
         let stat = rfs::fstat(&self.folder).map_err(io_error("look at the directory of backups"))?;
         let changed = Duration::new(stat.st_ctime as u64, stat.st_ctime_nsec as u32);
-        Ok(Version { inode: stat.st_ino, changed_at: Time::ZERO.saturating_add(changed) })
+        Ok(BackupFolderVersion { inode: stat.st_ino, changed_at: Time::ZERO.saturating_add(changed) })
     }
 
-    fn names(&self) -> Result<Vec<Name>, StoreError> {
+    fn names(&self) -> Result<Vec<BackupFileName>, StoreError> {
         let mut names = Vec::new();
         for entry in Dir::read_from(&self.folder).map_err(io_error("list the backups"))? {
             let entry = entry.map_err(io_error("list the backups"))?;
-            names.extend(entry.file_name().to_str().ok().and_then(Name::parse));
+            names.extend(entry.file_name().to_str().ok().and_then(BackupFileName::parse));
         }
         names.sort_unstable();
         Ok(names)
@@ -112,7 +112,7 @@ impl BackupFolder {
 
     /// Reads a file, or returns `None` if it does not exist. A file with a bad sector is reported as corrupt,
     /// so that its writer replaces it.
-    pub fn read(&self, name: Name) -> Result<Option<Bytes>, StoreError> {
+    pub fn read(&self, name: BackupFileName) -> Result<Option<Bytes>, StoreError> {
         let file = match self.file(&name.to_string(), OFlags::RDONLY) {
             Ok(file) => file,
             Err(Errno::NOENT) => return Ok(None),
@@ -132,7 +132,7 @@ impl BackupFolder {
     }
 
     /// Writes and syncs a file. The caller must sync the directory to make the name durable.
-    fn write(&self, name: Name, bytes: &[u8]) -> Result<(), StoreError> {
+    fn write(&self, name: BackupFileName, bytes: &[u8]) -> Result<(), StoreError> {
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::TRUNC;
         let file = self.file(UNFINISHED, flags).map_err(io_error("make a file of a backup"))?;
         file.write_all(bytes, 0).map_err(io_error("write a file of a backup"))?;
@@ -148,7 +148,7 @@ impl BackupFolder {
     }
 
     /// Returns the length of a file, or 0 if the file is missing.
-    fn length(&self, name: Name) -> u64 {
+    fn length(&self, name: BackupFileName) -> u64 {
         let stat = rfs::statat(&self.folder, name.to_string(), AtFlags::SYMLINK_NOFOLLOW);
         stat.map_or(0, |stat| stat.st_size as u64)
     }
@@ -188,7 +188,7 @@ impl Store {
     }
 
     /// Stores a file durably, unless a file with the same name and different contents exists.
-    pub(crate) fn put_backup(&self, name: Name, bytes: &[u8]) -> Result<Put, StoreError> {
+    pub(crate) fn put_backup(&self, name: BackupFileName, bytes: &[u8]) -> Result<Put, StoreError> {
         let mut files = self.backups.files.lock();
         self.backups.listed.lock().take();
         let folder = self.make_backup_folder()?;
@@ -211,7 +211,7 @@ impl Store {
         folder.sync().map(|()| Put::Stored)
     }
 
-    pub(crate) fn get_backup(&self, name: Name) -> Result<Bytes, StoreError> {
+    pub(crate) fn get_backup(&self, name: BackupFileName) -> Result<Bytes, StoreError> {
         let read = self.backup_folder()?.map_or(Ok(None), |folder| folder.read(name));
         // If the disk has vanished, a failed read does not prove that the file is missing or corrupt.
         self.still_there()?;
@@ -219,7 +219,7 @@ impl Store {
     }
 
     /// Returns the sorted names of all backup files.
-    pub(crate) fn list_backups(&self) -> Result<Vec<Name>, StoreError> {
+    pub(crate) fn list_backups(&self) -> Result<Vec<BackupFileName>, StoreError> {
         let mut files = self.backups.files.lock();
         let folder = self.backup_folder()?;
         let now = eggs_daemon::clock::wall();
@@ -235,7 +235,7 @@ impl Store {
     }
 
     /// Removes files durably.
-    pub(crate) fn delete_backups(&self, names: &[Name]) -> Result<(), StoreError> {
+    pub(crate) fn delete_backups(&self, names: &[BackupFileName]) -> Result<(), StoreError> {
         let mut files = self.backups.files.lock();
         self.backups.listed.lock().take();
         self.check_writable()?;
@@ -280,24 +280,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_settled_folder_is_read_again_only_after_a_change() {
+    fn cached_listing_is_reused_until_directory_changes() {
         let directory = tempfile::tempdir().unwrap();
         let folder = BackupFolder { folder: File::open(&directory).unwrap().into(), faults: None };
-        folder.write(Name::Manifest(1), b"").unwrap();
+        folder.write(BackupFileName::Manifest(1), b"").unwrap();
         let version = folder.version().unwrap();
-        let backups = Backups::default();
+        let backups = BackupFolderState::default();
         backups.names(&folder, version.changed_at).unwrap();
         assert!(backups.listed.lock().is_none());
 
         backups.names(&folder, Time::MAX).unwrap();
         // This name can only be returned from the cache.
-        backups.listed.lock().as_mut().unwrap().names.push(Name::Manifest(2));
+        backups.listed.lock().as_mut().unwrap().names.push(BackupFileName::Manifest(2));
         assert_eq!(backups.names(&folder, Time::MAX).unwrap().len(), 2);
 
         while folder.version().unwrap() == version {
-            folder.write(Name::Manifest(1), b"").unwrap();
+            folder.write(BackupFileName::Manifest(1), b"").unwrap();
         }
-        fs::remove_file(directory.path().join(Name::Manifest(1).to_string())).unwrap();
+        fs::remove_file(directory.path().join(BackupFileName::Manifest(1).to_string())).unwrap();
         assert_eq!(backups.names(&folder, Time::MAX).unwrap(), []);
     }
 }

@@ -23,7 +23,7 @@ pub const JOURNAL_NEW: &str = "journal.new";
 /// Number of entries that the journal may have beyond twice the needed entries before it is rewritten.
 const SPARE_ENTRIES: u64 = 64 << 10;
 /// Step size in which the journal preallocates space, so that blocks can still be erased from a full disk.
-const ROOM_BYTES: u64 = 1 << 20;
+const PREALLOCATE_BYTES: u64 = 1 << 20;
 
 /// Number of entries per piece when a whole journal is read or written, so that no single step takes long
 /// enough to look like a hung disk.
@@ -43,7 +43,7 @@ pub struct Books {
     /// Number of the next entry.
     next: u64,
     /// The file offset up to which space is preallocated for the journal.
-    room: u64,
+    allocated_end: u64,
     /// Entries that were added since the current rewrite began, or `None` if no rewrite is in progress.
     since: Option<Vec<Entry>>,
     /// Segments in which record headers were marked as erased, where the marks may not be durable yet.
@@ -73,7 +73,7 @@ impl JournalFile {
 impl Books {
     /// Creates the bookkeeping state. `next` is the number that follows the journal's last valid entry.
     pub fn new(index: Index, journal: Option<Arc<JournalFile>>, next: u64) -> Books {
-        Books { index, journal, next, room: 0, since: None, marked: BTreeSet::new() }
+        Books { index, journal, next, allocated_end: 0, since: None, marked: BTreeSet::new() }
     }
 
     /// Records that blocks are durable at new locations. Returns their previous locations.
@@ -81,7 +81,7 @@ impl Books {
         let entries: Vec<Entry> = blocks.iter().map(|&(block, place)| Entry::Put { block, place }).collect();
         // If the entries cannot be written, the journal must never record the segment as sealed. A failed
         // write therefore takes the journal out of use.
-        let _ = self.tell(&entries);
+        let _ = self.append_entries(&entries);
         blocks.iter().map(|&(block, place)| self.index.put(block, place)).collect()
     }
 
@@ -92,7 +92,7 @@ impl Books {
     pub fn erase(&mut self, blocks: &[(BlockId, Location)]) -> Result<Arc<JournalFile>, StoreError> {
         let entries: Vec<Entry> =
             blocks.iter().map(|&(block, place)| Entry::Erased { block, place }).collect();
-        let journal = self.tell(&entries).map_err(io_error("write the journal"))?;
+        let journal = self.append_entries(&entries).map_err(io_error("write the journal"))?;
         for (block, _) in blocks {
             self.index.remove(*block);
         }
@@ -101,13 +101,13 @@ impl Books {
 
     pub fn sealed(&mut self, segment: u32) {
         self.index.seal(segment);
-        let _ = self.tell(&[Entry::Sealed { segment }]);
+        let _ = self.append_entries(&[Entry::Sealed { segment }]);
     }
 
     pub fn removed(&mut self, segment: u32) {
         self.index.drop_segment(segment);
         self.marked.remove(&segment);
-        let _ = self.tell(&[Entry::Removed { segment }]);
+        let _ = self.append_entries(&[Entry::Removed { segment }]);
     }
 
     /// Returns whether the journal should be rewritten, because it is too long or can no longer be appended
@@ -131,7 +131,7 @@ impl Books {
         self.journal.as_ref().filter(|journal| !journal.group.has_failed())
     }
 
-    fn tell(&mut self, entries: &[Entry]) -> io::Result<Arc<JournalFile>> {
+    fn append_entries(&mut self, entries: &[Entry]) -> io::Result<Arc<JournalFile>> {
         if let Some(since) = &mut self.since {
             since.extend_from_slice(entries);
         }
@@ -140,11 +140,11 @@ impl Books {
         };
         let bytes = encoded(entries, self.next);
         let at = self.next * ENTRY_BYTES as u64;
-        if at + bytes.len() as u64 + ROOM_BYTES / 4 > self.room {
-            self.room = at + bytes.len() as u64 + ROOM_BYTES;
+        if at + bytes.len() as u64 + PREALLOCATE_BYTES / 4 > self.allocated_end {
+            self.allocated_end = at + bytes.len() as u64 + PREALLOCATE_BYTES;
             // The allocation is for later entries. A failure is ignored, because there may already be space
             // for the current entries.
-            let _ = journal.file.allocate(at, self.room - at, true);
+            let _ = journal.file.allocate(at, self.allocated_end - at, true);
         }
         if let Err(error) = journal.file.write_all(&bytes, at) {
             tracing::warn!(file = journal.file.name(), %error, "the journal cannot be written");
@@ -192,12 +192,12 @@ impl Store {
         // erased. If a segment can no longer be synced, the journal gets entries for its erased blocks
         // instead.
         let mut failed = BTreeSet::new();
-        let mut told = Vec::new();
+        let mut all_entries = Vec::new();
         for &number in marked {
             let Some(segment) = self.segment_if_there(number)? else { continue };
             let result = segment.sync(self);
             if segment.group.has_failed() {
-                told.extend(self.erased_in(&segment)?);
+                all_entries.extend(self.erased_in(&segment)?);
                 failed.insert(number);
             } else {
                 result?;
@@ -205,12 +205,12 @@ impl Store {
         }
         // The erasures come before the other entries, because a block that is being erased is still in the
         // index.
-        told.extend(entries);
+        all_entries.extend(entries);
         let flags = OFlags::RDWR | OFlags::CREATE | OFlags::TRUNC | OFlags::CLOEXEC;
         let fd = rfs::openat(&self.root, JOURNAL_NEW, flags, Mode::from_raw_mode(0o600))
             .map_err(io_error("make a journal"))?;
         let journal = JournalFile::new(self.file(fd, JOURNAL_NEW));
-        let mut next = self.fill_journal(&journal, told)?;
+        let mut next = self.fill_journal(&journal, all_entries)?;
         // Append the entries that were added meanwhile, until few are left. The last few are written under
         // the lock, because later entries go to the new journal.
         let mut append = |since: Vec<Entry>| {
@@ -236,7 +236,7 @@ impl Store {
         // rewritten again.
         books.journal = None;
         self.sync_names().map_err(io_error("make a journal's name durable"))?;
-        (books.journal, books.next, books.room, books.since) = (Some(journal), next, 0, None);
+        (books.journal, books.next, books.allocated_end, books.since) = (Some(journal), next, 0, None);
         books.marked.extend(failed);
         Ok(())
     }

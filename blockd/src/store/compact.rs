@@ -17,10 +17,10 @@ use eggs_blockd_core::recovery::VERIFY_BYTES;
 use eggs_proto::BlockId;
 use rustix::fs::{self as rfs, AtFlags};
 
-use super::arm::{STEP_BYTES, worth_reading};
-use super::incoming::Streamed;
+use super::arm::{STEP_BYTES, prefetch_range};
+use super::incoming::StreamedRecord;
 use super::segment::{Segment, WHOLE_BYTES_MAX, Whole};
-use super::{Claim, Store, StoreError, io_error, segment_name};
+use super::{BlockClaim, Store, StoreError, io_error, segment_name};
 use crate::limits::{COMPACTION_BATCH_BYTES, COMPACTION_BYTES_PER_SECOND};
 
 impl Store {
@@ -148,7 +148,7 @@ impl Store {
         let mut small = Vec::new();
         let mut bytes = 0;
         for (block, place) in blocks {
-            let Ok(claim) = Claim::take(self, block) else { continue };
+            let Ok(claim) = BlockClaim::take(self, block) else { continue };
             if self.books.lock().index.get(block) != Some(place) {
                 continue;
             }
@@ -190,13 +190,13 @@ impl Store {
         block: BlockId,
         place: Location,
     ) -> Result<io::Result<()>, StoreError> {
-        let mut copy = Streamed::begin(self, Record::block(block, place.size, place.crc))?;
+        let mut copy = StreamedRecord::begin(self, Record::block(block, place.size, place.crc))?;
         let extent = place.extent();
         let read = |at: u32, length: u32| from.file.read(u64::from(at), length as usize);
         let mut offset = 0;
         while offset < place.size {
             if self.is_hard_disk() && offset.is_multiple_of(STEP_BYTES) {
-                self.load(&from.file, worth_reading(place, offset..offset + STEP_BYTES));
+                self.load(&from.file, prefetch_range(place, offset..offset + STEP_BYTES));
             }
             let length = VERIFY_BYTES.min(place.size - offset);
             match read(extent.data_at + offset, length) {

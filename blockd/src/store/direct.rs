@@ -24,12 +24,12 @@ const WRITE_BYTES: usize = 1 << 20;
 
 /// A segment that is open with `O_DIRECT`, for one read of a range.
 #[derive(Debug)]
-pub(super) struct Direct(OwnedFd);
+pub(super) struct DirectReader(OwnedFd);
 
-impl Direct {
+impl DirectReader {
     /// Opens the segment for a direct read of a range whose last byte is at offset `last_byte`. Returns
     /// `None` if the range should be read through the page cache.
-    pub fn open(store: &Store, segment: &Segment, last_byte: u64) -> Option<Direct> {
+    pub fn open(store: &Store, segment: &Segment, last_byte: u64) -> Option<DirectReader> {
         // On a hard disk, the kernel's long requests matter more than the CPU savings.
         if store.identity().storage_class != CLASS_FLASH {
             return None;
@@ -42,7 +42,7 @@ impl Direct {
             return None;
         }
         segment.file.advise(last_byte, 1, Advice::WillNeed);
-        open(store, segment, OFlags::RDONLY).map(Direct)
+        open(store, segment, OFlags::RDONLY).map(DirectReader)
     }
 
     /// Reads whole pages.

@@ -20,7 +20,7 @@ const PROBE: &str = "probe";
 const PROBE_BYTES: usize = 4096;
 
 #[derive(Debug)]
-pub(super) struct Counter {
+pub(super) struct DiskChangeCounter {
     opening: u64,
     at_opening: u64,
     /// The counter value that is durable on the disk.
@@ -33,9 +33,9 @@ pub(super) struct Counter {
     has_name: Mutex<bool>,
 }
 
-impl Counter {
+impl DiskChangeCounter {
     /// Reads the counter of the disk in the directory `root`. A disk without a counter starts at 0.
-    pub(super) fn read(root: &OwnedFd) -> Result<Counter, Errno> {
+    pub(super) fn read(root: &OwnedFd) -> Result<DiskChangeCounter, Errno> {
         let mut bytes = [0; COUNTER_BYTES];
         let value = match rfs::openat(root, COUNTER, OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty()) {
             Ok(file) => {
@@ -44,7 +44,7 @@ impl Counter {
             Err(Errno::NOENT) => 0,
             Err(error) => return Err(error),
         };
-        Ok(Counter {
+        Ok(DiskChangeCounter {
             opening: getrandom::u64().unwrap_or_else(|_| eggs_daemon::clock::wall().0),
             at_opening: value,
             value: AtomicU64::new(value),
@@ -59,7 +59,7 @@ impl Store {
     /// Returns the counter to report in a heartbeat. A borrowed disk reports none, because its owner changes
     /// the counter.
     pub(crate) fn counter(&self) -> Option<pb::DiskCounter> {
-        let Counter { opening, at_opening, value, .. } = &self.counter;
+        let DiskChangeCounter { opening, at_opening, value, .. } = &self.counter;
         let value = value.load(Ordering::Acquire);
         (!self.options.is_borrowed).then_some(pb::DiskCounter {
             opening: *opening,

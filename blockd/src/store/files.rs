@@ -62,7 +62,7 @@ impl Faults {
         self.set.lock().iter().any(|fault| fault.times > 0)
     }
 
-    pub(super) fn meet(&self, doing: Doing, file: &str) -> Result<(), Errno> {
+    pub(super) fn inject(&self, doing: Doing, file: &str) -> Result<(), Errno> {
         let fault = {
             let mut faults = self.set.lock();
             let fits = |fault: &&mut Fault| fault.on == doing && fault.times > 0 && file.contains(fault.file);
@@ -131,8 +131,8 @@ impl DiskFile {
         &self.name
     }
 
-    fn meet(&self, doing: Doing) -> Result<(), Errno> {
-        self.faults.as_ref().map_or(Ok(()), |faults| faults.meet(doing, &self.name))
+    fn inject(&self, doing: Doing) -> Result<(), Errno> {
+        self.faults.as_ref().map_or(Ok(()), |faults| faults.inject(doing, &self.name))
     }
 
     /// Fills `bytes` from offset `at`.
@@ -140,7 +140,7 @@ impl DiskFile {
     /// # Errors
     /// `UnexpectedEof` if the file is too short, or an I/O error of the disk.
     pub fn read_exact(&self, bytes: &mut [u8], at: u64) -> io::Result<()> {
-        self.meet(Doing::Read)?;
+        self.inject(Doing::Read)?;
         self.file.read_exact_at(bytes, at)
     }
 
@@ -149,7 +149,7 @@ impl DiskFile {
     /// # Errors
     /// Same as [`DiskFile::read_exact`].
     pub fn read(&self, at: u64, length: usize) -> io::Result<Vec<u8>> {
-        self.meet(Doing::Read)?;
+        self.inject(Doing::Read)?;
         let mut bytes = Vec::with_capacity(length);
         while bytes.len() < length {
             let from = at + bytes.len() as u64;
@@ -170,7 +170,7 @@ impl DiskFile {
     pub fn write_all(&self, bytes: &[u8], at: u64) -> io::Result<()> {
         self.underway.latency.lock().wrote(bytes.len() as u64);
         self.underway.during(|| {
-            self.meet(Doing::Write)?;
+            self.inject(Doing::Write)?;
             self.file.write_all_at(bytes, at)
         })
     }
@@ -192,7 +192,7 @@ impl DiskFile {
     /// call succeeds.
     pub fn sync(&self) -> io::Result<()> {
         let synced = self.underway.during(|| {
-            self.meet(Doing::Sync)?;
+            self.inject(Doing::Sync)?;
             Ok(retry_on_intr(|| rfs::fdatasync(&self.file))?)
         });
         self.underway.latency.lock().flushed();
@@ -205,7 +205,7 @@ impl DiskFile {
     /// # Errors
     /// Fails only if there is no space. A file system that does not support allocation causes no error.
     pub fn allocate(&self, at: u64, length: u64, keep_length: bool) -> io::Result<()> {
-        self.meet(Doing::Allocate)?;
+        self.inject(Doing::Allocate)?;
         let flags = if keep_length { FallocateFlags::KEEP_SIZE } else { FallocateFlags::empty() };
         match rfs::fallocate(&self.file, flags, at, length) {
             Err(error @ (Errno::NOSPC | Errno::DQUOT)) => Err(error.into()),

@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use eggs_blockd_core::identity::{IDENTITY_BYTES_MAX, IDENTITY_FILE, IDENTITY_FILE_NEW};
-use eggs_blockd_core::{Identity, IdentityError, Owner};
+use eggs_blockd_core::{DiskOwner, Identity, IdentityError};
 use eggs_proto::ClusterId;
 use rustix::fs::{self as rfs, AtFlags, Dir, FlockOperation, Mode, OFlags};
 use rustix::io::Errno;
@@ -112,13 +112,13 @@ pub(crate) fn open_root(path: &Path) -> Result<OwnedFd, OpenProblem> {
 
 /// Returns the identity and the owner of the disk at `path`, or `None` if there is no disk or it cannot be
 /// read.
-pub(crate) fn owned_identity(path: &Path) -> Option<(Identity, Owner)> {
+pub(crate) fn owned_identity(path: &Path) -> Option<(Identity, DiskOwner)> {
     let (identity, owner, _) = identity(&open_root(path).ok()?).ok()?;
     Some((identity, owner))
 }
 
 /// Rejects a disk of another cluster (BL-7, BK-5).
-pub(crate) fn check_owner(owner: Owner, ours: ClusterId) -> Result<(), OpenProblem> {
+pub(crate) fn check_owner(owner: DiskOwner, ours: ClusterId) -> Result<(), OpenProblem> {
     if owner.cluster == ours {
         Ok(())
     } else if owner.has_taken_over() {
@@ -226,7 +226,7 @@ pub(crate) fn lock(root: &OwnedFd) -> Result<(), OpenProblem> {
 }
 
 /// Reads the identity file, and returns the identity, the owner and the raw bytes.
-pub(crate) fn identity(root: &OwnedFd) -> Result<(Identity, Owner, Vec<u8>), OpenProblem> {
+pub(crate) fn identity(root: &OwnedFd) -> Result<(Identity, DiskOwner, Vec<u8>), OpenProblem> {
     let bytes = match read_identity(root) {
         Ok(bytes) => bytes,
         Err(Errno::NOENT) => return Err(OpenProblem::NotFormatted),

@@ -9,7 +9,7 @@ use eggs_proto::{BlockError, BlockId, mac};
 
 use super::direct::DirectWriter;
 use super::segment::{Hold, Segment, WHOLE_BYTES_MAX, Whole};
-use super::{Claim, Promise, Store, StoreError, io_error};
+use super::{BlockClaim, SpaceReservation, Store, StoreError, io_error};
 
 /// Step size in which writeback of a block is started while the rest is still arriving. Otherwise the disk
 /// would idle until the sync, and the writer would idle during the sync. The steps are aligned in the file,
@@ -30,21 +30,21 @@ pub struct Incoming {
     store: Arc<Store>,
     admission: WriteAdmission,
     receiving: Receiving,
-    coming: Coming,
-    claim: Claim,
+    coming: IncomingData,
+    claim: BlockClaim,
 }
 
 #[derive(Debug)]
-enum Coming {
+enum IncomingData {
     /// A small block is gathered in memory, and written together with others when it is complete.
-    Gathered(Vec<u8>, Promise),
+    Gathered(Vec<u8>, SpaceReservation),
     /// The pieces of a large block are written to their final location as they arrive.
-    Streamed(Streamed),
+    Streamed(StreamedRecord),
 }
 
 /// A record whose location is reserved, but whose bytes are still being written.
 #[derive(Debug)]
-pub(super) struct Streamed {
+pub(super) struct StreamedRecord {
     store: Arc<Store>,
     pub hold: Hold,
     record: Record,
@@ -67,16 +67,16 @@ impl Store {
     /// `Busy` while the same block is being written or erased, `NoSpace`, `WrongCrc` if the block is stored
     /// with different contents (BL-4), or an I/O error of the disk.
     pub fn begin(self: &Arc<Self>, admission: WriteAdmission) -> Result<Begun, StoreError> {
-        let claim = Claim::take(self, admission.block)?;
+        let claim = BlockClaim::take(self, admission.block)?;
         if self.stored(&admission)? {
             return Ok(Begun::Stored(admission.proof));
         }
-        let promise = Promise::take(self, record_bytes_max(admission.size), 1)?;
+        let promise = SpaceReservation::take(self, record_bytes_max(admission.size), 1)?;
         let coming = if admission.size <= WHOLE_BYTES_MAX {
-            Coming::Gathered(Vec::with_capacity(admission.size as usize), promise)
+            IncomingData::Gathered(Vec::with_capacity(admission.size as usize), promise)
         } else {
             // This allocates the space, so the reservation is no longer needed.
-            Coming::Streamed(Streamed::begin(self, record_of(&admission))?)
+            IncomingData::Streamed(StreamedRecord::begin(self, record_of(&admission))?)
         };
         Ok(Begun::Arriving(Box::new(Incoming {
             store: Arc::clone(self),
@@ -127,7 +127,7 @@ impl Store {
         }
         if let Err(error) = self.write_whole(&whole) {
             for number in numbers {
-                results[number] = Err(same(&error));
+                results[number] = Err(clone_error(&error));
             }
         }
         drop(claims);
@@ -139,8 +139,8 @@ impl Store {
         self: &Arc<Self>,
         admission: &WriteAdmission,
         data: &Bytes,
-    ) -> Result<Option<(Claim, Vec<u8>)>, StoreError> {
-        let claim = Claim::take(self, admission.block)?;
+    ) -> Result<Option<(BlockClaim, Vec<u8>)>, StoreError> {
+        let claim = BlockClaim::take(self, admission.block)?;
         let mut receiving = Receiving::of(admission);
         receiving.push_all(data)?;
         let sums = receiving.into_sums()?;
@@ -152,11 +152,15 @@ impl Store {
             return Ok(());
         }
         let room = blocks.iter().map(|block| record_bytes_max(block.record.size)).sum();
-        let promise = Promise::take(self, room, blocks.len())?;
+        let promise = SpaceReservation::take(self, room, blocks.len())?;
         self.write_promised(blocks, promise)
     }
 
-    fn write_promised(self: &Arc<Self>, blocks: &[Whole], promise: Promise) -> Result<(), StoreError> {
+    fn write_promised(
+        self: &Arc<Self>,
+        blocks: &[Whole],
+        promise: SpaceReservation,
+    ) -> Result<(), StoreError> {
         let (hold, places) = self.small.append(self, blocks)?;
         drop(promise);
         let placed: Vec<_> = blocks.iter().map(|block| block.record.block).zip(places).collect();
@@ -200,7 +204,7 @@ fn record_of(admission: &WriteAdmission) -> Record {
 }
 
 /// Clones an error, to report it for another block of the batch.
-pub(super) fn same(error: &StoreError) -> StoreError {
+pub(super) fn clone_error(error: &StoreError) -> StoreError {
     match error {
         StoreError::Refused(error) => StoreError::Refused(*error),
         StoreError::Corrupt(what) => StoreError::Corrupt(what.clone()),
@@ -224,8 +228,8 @@ impl Incoming {
         let offset = self.admission.size - self.receiving.missing();
         self.receiving.push(piece)?;
         match &mut self.coming {
-            Coming::Gathered(bytes, _) => bytes.extend_from_slice(piece),
-            Coming::Streamed(streamed) => streamed.write(offset, piece)?,
+            IncomingData::Gathered(bytes, _) => bytes.extend_from_slice(piece),
+            IncomingData::Streamed(streamed) => streamed.write(offset, piece)?,
         }
         Ok(())
     }
@@ -243,11 +247,11 @@ impl Incoming {
         let Incoming { store, admission, receiving, coming, claim } = self;
         let sums = receiving.into_sums()?;
         match coming {
-            Coming::Gathered(bytes, promise) => {
+            IncomingData::Gathered(bytes, promise) => {
                 let whole = Whole { record: record_of(&admission), data: bytes.into(), sums };
                 store.write_promised(&[whole], promise)?;
             }
-            Coming::Streamed(mut streamed) => {
+            IncomingData::Streamed(mut streamed) => {
                 streamed.finish(&sums)?;
                 store.placed(&[(admission.block, streamed.place)]);
             }
@@ -257,13 +261,13 @@ impl Incoming {
     }
 }
 
-impl Streamed {
+impl StreamedRecord {
     /// Allocates the space for a record in advance, so that a full disk rejects the block before the data
     /// arrives, and the block is stored contiguously.
-    pub fn begin(store: &Arc<Store>, record: Record) -> Result<Streamed, StoreError> {
+    pub fn begin(store: &Arc<Store>, record: Record) -> Result<StreamedRecord, StoreError> {
         let (hold, place) = store.large.reserve(store, record)?;
         let direct = DirectWriter::open(store, &hold.segment, place);
-        let streamed = Streamed { store: Arc::clone(store), hold, record, place, direct, kept: false };
+        let streamed = StreamedRecord { store: Arc::clone(store), hold, record, place, direct, kept: false };
         let extent = place.extent();
         streamed
             .hold
@@ -304,7 +308,7 @@ impl Streamed {
     }
 }
 
-impl Drop for Streamed {
+impl Drop for StreamedRecord {
     fn drop(&mut self) {
         if !self.kept {
             // If this fails, the record is erased when the disk is next opened, because its bytes do not

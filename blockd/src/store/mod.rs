@@ -41,7 +41,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use eggs_blockd_core::admission::Space;
-use eggs_blockd_core::holes::Freeing;
+use eggs_blockd_core::holes::HoleGranularity;
 use eggs_blockd_core::record::{Record, Seal};
 use eggs_blockd_core::{Identity, Location};
 use eggs_proto::{BlockError, BlockId};
@@ -50,7 +50,7 @@ use rustix::fs::{self as rfs, AtFlags, Mode, OFlags};
 use rustix::io::Errno;
 
 use crate::limits::OPEN_SEGMENTS_MAX;
-use backups::Backups;
+use backups::BackupFolderState;
 use books::Books;
 use files::Underway;
 use segment::{Lane, Segment};
@@ -134,7 +134,7 @@ pub enum CheckError {
 }
 
 /// Returns a function for `map_err` that builds the error for a part of the disk that could not be checked.
-fn unseen(what: &'static str) -> impl FnOnce(Errno) -> CheckError {
+fn check_error(what: &'static str) -> impl FnOnce(Errno) -> CheckError {
     move |error| match error {
         error if is_shortage(error) => CheckError::Blind(error),
         error => CheckError::Lost(format!("{what}: {error}")),
@@ -195,7 +195,7 @@ pub struct Store {
     /// Whether the disk was mounted read-only when it was opened, in which case nothing is written to it.
     read_only: bool,
     segment_bytes: u32,
-    freeing: Freeing,
+    freeing: HoleGranularity,
     /// The number of blocks after the last maintenance. The disk counts as idle while that has not changed.
     maintained_blocks: Mutex<Option<usize>>,
     books: Mutex<Books>,
@@ -203,7 +203,7 @@ pub struct Store {
     totals: Mutex<Totals>,
     small: Lane,
     large: Lane,
-    arm: arm::Arm,
+    arm: arm::LongReadQueue,
     open: Mutex<OpenSegments>,
     next_segment: AtomicU64,
     /// Blocks that are being written, moved or erased. Only one thread at a time may do so for each block.
@@ -213,8 +213,8 @@ pub struct Store {
     promised: AtomicU64,
     /// On btrfs, the bytes that were admitted since the last commit that this store requested.
     uncommitted: Mutex<u64>,
-    backups: Backups,
-    counter: evidence::Counter,
+    backups: BackupFolderState,
+    counter: evidence::DiskChangeCounter,
     pub counters: Counters,
 }
 
@@ -280,9 +280,9 @@ impl Store {
         let root = match rfs::open(&self.path, format::DIRECTORY, Mode::empty()) {
             Ok(root) => root,
             Err(Errno::NOENT | Errno::NOTDIR) => return lost("its directory is gone"),
-            Err(error) => return Err(unseen("its directory cannot be opened")(error)),
+            Err(error) => return Err(check_error("its directory cannot be opened")(error)),
         };
-        let stat = rfs::fstat(&root).map_err(unseen("its directory cannot be read"))?;
+        let stat = rfs::fstat(&root).map_err(check_error("its directory cannot be read"))?;
         if (stat.st_dev, stat.st_ino) != self.place {
             return lost("another directory is in its place");
         }
@@ -290,7 +290,7 @@ impl Store {
             Ok(bytes) if bytes == self.identity_bytes => {}
             Ok(_) => return lost("its identity file was changed"),
             Err(Errno::NOENT) => return lost("its identity file is gone"),
-            Err(error) => return Err(unseen("its identity file cannot be read")(error)),
+            Err(error) => return Err(check_error("its identity file cannot be read")(error)),
         }
         let found = rfs::statat(&root, SEGMENTS, AtFlags::SYMLINK_NOFOLLOW);
         match (found, rfs::fstat(&self.segments)) {
@@ -388,7 +388,7 @@ impl Store {
     pub fn erase_many(self: &Arc<Self>, blocks: &[BlockId]) -> Vec<Result<(), StoreError>> {
         let mut results: Vec<Result<(), StoreError>> = Vec::with_capacity(blocks.len());
         let mut claims = Vec::new();
-        let mut going = Vec::new();
+        let mut to_erase = Vec::new();
         // A block that is listed twice is erased once, and both entries get the same result.
         let mut first = BTreeMap::new();
         let again: Vec<(usize, usize)> = (0..blocks.len())
@@ -402,57 +402,57 @@ impl Store {
                 continue;
             }
             results[number] =
-                Claim::wait(self, block, deadline).map_err(StoreError::from).and_then(|claim| {
+                BlockClaim::wait(self, block, deadline).map_err(StoreError::from).and_then(|claim| {
                     claims.push(claim);
                     let found = self.find_to_erase(block)?;
-                    going.extend(found.map(|(place, segment)| (number, block, place, segment)));
+                    to_erase.extend(found.map(|(place, segment)| (number, block, place, segment)));
                     Ok(())
                 });
         }
-        self.erase_claimed(going, &mut results);
+        self.erase_claimed(to_erase, &mut results);
         drop(claims);
         for (number, first) in again {
-            results[number] = results[first].as_ref().copied().map_err(incoming::same);
+            results[number] = results[first].as_ref().copied().map_err(incoming::clone_error);
         }
         results
     }
 
     fn erase_claimed(
         &self,
-        going: Vec<(usize, BlockId, Location, Option<Arc<Segment>>)>,
+        to_erase: Vec<(usize, BlockId, Location, Option<Arc<Segment>>)>,
         results: &mut [Result<(), StoreError>],
     ) {
-        if going.is_empty() {
+        if to_erase.is_empty() {
             return;
         }
         // Prefetch the headers, because the kernel must read a header's page before it can modify the page.
-        self.load_neighbours(going.iter().map(|&(_, _, place, _)| Location { size: 0, ..place }));
+        self.load_neighbours(to_erase.iter().map(|&(_, _, place, _)| Location { size: 0, ..place }));
         // Overwrite the headers first, because a reader that uses only the segments must eventually see the
         // erasure too (BL-11).
-        for (_, block, place, segment) in &going {
+        for (_, block, place, segment) in &to_erase {
             if let Some(segment) = segment {
                 self.mark_erased(segment, *block, *place);
             }
         }
-        let told: Vec<_> = going.iter().map(|(_, block, place, _)| (*block, *place)).collect();
-        let journal = self.books.lock().erase(&told);
+        let erased: Vec<_> = to_erase.iter().map(|(_, block, place, _)| (*block, *place)).collect();
+        let journal = self.books.lock().erase(&erased);
         match journal.and_then(|journal| journal.sync(self)) {
             Ok(()) => {
-                for (_, _, place, segment) in &going {
+                for (_, _, place, segment) in &to_erase {
                     if let Some(segment) = segment {
                         self.punch(segment, *place);
                     }
                 }
             }
             Err(error) => {
-                for (number, ..) in going {
-                    results[number] = Err(incoming::same(&error));
+                for (number, ..) in to_erase {
+                    results[number] = Err(incoming::clone_error(&error));
                 }
             }
         }
     }
 
-    fn find_to_erase(&self, block: BlockId) -> Result<Option<Lying>, StoreError> {
+    fn find_to_erase(&self, block: BlockId) -> Result<Option<LocatedBlock>, StoreError> {
         if self.read_only || self.mounted_read_only() {
             return Err(BlockError::ReadOnly.into());
         }
@@ -514,7 +514,7 @@ impl Store {
     /// Makes the entries of the disk's directory durable.
     fn sync_names(&self) -> io::Result<()> {
         if let Some(faults) = &self.options.faults {
-            faults.meet(Doing::Sync, "the directory")?;
+            faults.inject(Doing::Sync, "the directory")?;
         }
         Ok(rfs::fsync(&self.root)?)
     }
@@ -606,26 +606,26 @@ impl OpenSegments {
 }
 
 /// The location of a block, and its segment if the segment still exists.
-type Lying = (Location, Option<Arc<Segment>>);
+type LocatedBlock = (Location, Option<Arc<Segment>>);
 
 /// A per-block lock that lets only one thread write or erase the block.
 #[derive(Debug)]
-struct Claim {
+struct BlockClaim {
     store: Arc<Store>,
     block: BlockId,
 }
 
-impl Claim {
-    fn take(store: &Arc<Store>, block: BlockId) -> Result<Claim, BlockError> {
+impl BlockClaim {
+    fn take(store: &Arc<Store>, block: BlockId) -> Result<BlockClaim, BlockError> {
         if !store.claims.lock().insert(block) {
             return Err(BlockError::Busy);
         }
-        Ok(Claim { store: Arc::clone(store), block })
+        Ok(BlockClaim { store: Arc::clone(store), block })
     }
 
     /// Claims a block, waiting until `deadline` for the current holder, for example while the block is being
     /// moved.
-    fn wait(store: &Arc<Store>, block: BlockId, deadline: Instant) -> Result<Claim, BlockError> {
+    fn wait(store: &Arc<Store>, block: BlockId, deadline: Instant) -> Result<BlockClaim, BlockError> {
         let mut claims = store.claims.lock();
         while !claims.insert(block) {
             let left = deadline.saturating_duration_since(Instant::now());
@@ -634,11 +634,11 @@ impl Claim {
             }
             store.unclaimed.wait_for(&mut claims, left);
         }
-        Ok(Claim { store: Arc::clone(store), block })
+        Ok(BlockClaim { store: Arc::clone(store), block })
     }
 }
 
-impl Drop for Claim {
+impl Drop for BlockClaim {
     fn drop(&mut self) {
         self.store.claims.lock().remove(&self.block);
         self.store.unclaimed.notify_all();
@@ -647,28 +647,28 @@ impl Drop for Claim {
 
 /// A reservation of disk space for a block that is being written.
 #[derive(Debug)]
-struct Promise {
+struct SpaceReservation {
     store: Arc<Store>,
     bytes: u64,
 }
 
-impl Promise {
+impl SpaceReservation {
     /// Reserves `bytes` in total for the given number of blocks (BL-10).
-    fn take(store: &Arc<Store>, bytes: u64, blocks: usize) -> Result<Promise, StoreError> {
+    fn take(store: &Arc<Store>, bytes: u64, blocks: usize) -> Result<SpaceReservation, StoreError> {
         if store.books.lock().index.len() + blocks > store.options.block_limit() {
             return Err(BlockError::NoSpace.into());
         }
         let promised = store.promised.fetch_add(bytes, Ordering::Relaxed);
-        let promise = Promise { store: Arc::clone(store), bytes };
+        let promise = SpaceReservation { store: Arc::clone(store), bytes };
         match store.freeing {
-            Freeing::Pages => store.space()?.admit_bytes(bytes, promised)?,
-            Freeing::Extents => store.admit_on_btrfs(bytes, promised)?,
+            HoleGranularity::Pages => store.space()?.admit_bytes(bytes, promised)?,
+            HoleGranularity::Extents => store.admit_on_btrfs(bytes, promised)?,
         }
         Ok(promise)
     }
 }
 
-impl Drop for Promise {
+impl Drop for SpaceReservation {
     fn drop(&mut self) {
         self.store.promised.fetch_sub(self.bytes, Ordering::Relaxed);
     }

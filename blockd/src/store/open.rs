@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use eggs_blockd_core::holes::Freeing;
+use eggs_blockd_core::holes::HoleGranularity;
 use eggs_blockd_core::index::{BLOCKS_PER_DISK_DEFAULT, BLOCKS_PER_DISK_MAX};
 use eggs_blockd_core::journal::{self, ENTRY_BYTES, End, Entry};
 use eggs_blockd_core::record::{Kind, Record, SEGMENT_BYTES_MAX};
@@ -20,9 +20,9 @@ use parking_lot::{Condvar, Mutex};
 use rustix::fs::{self as rfs, Dir, Mode, OFlags};
 use rustix::io::Errno;
 
-use super::backups::Backups;
+use super::backups::BackupFolderState;
 use super::books::{Books, JOURNAL, JournalFile, PIECE_ENTRIES};
-use super::evidence::{Counter, rejects_new_file, rejects_writes};
+use super::evidence::{DiskChangeCounter, rejects_new_file, rejects_writes};
 use super::files::{DiskFile, Faults};
 use super::format::{
     DIRECTORY, OpenError, OpenProblem, check_owner, identity, lock as lock_folder, open_root,
@@ -37,7 +37,7 @@ const SEGMENT_SHARE: u64 = 64;
 /// Lower limit on the segment size, even on a very small disk.
 const SEGMENT_BYTES_MIN: u64 = 4 << 20;
 /// Number of bytes that are read at a time while scanning for record headers.
-const LOOK_BYTES: usize = 16 << 10;
+const SCAN_READ_BYTES: usize = 16 << 10;
 /// Maximum number of reads that may fail while a disk is scanned. A disk with more unreadable spots cannot be
 /// trusted to reveal all its blocks.
 const UNREADABLE_MAX: u32 = 64;
@@ -111,10 +111,10 @@ fn open(path: &Path, cluster: ClusterId, options: Options) -> Result<Arc<Store>,
     let stat = rfs::fstat(&root).map_err(OpenProblem::io("look at the directory"))?;
     let space = rfs::fstatvfs(&root).map_err(OpenProblem::io("ask for free space"))?;
     let read_only = options.is_borrowed || rejects_writes(&root) || rejects_new_file(&segments);
-    let counter = Counter::read(&root).map_err(OpenProblem::io("read its counter"))?;
+    let counter = DiskChangeCounter::read(&root).map_err(OpenProblem::io("read its counter"))?;
     let share = space.f_blocks.saturating_mul(space.f_frsize) / SEGMENT_SHARE;
     let share = share.clamp(SEGMENT_BYTES_MIN, u64::from(SEGMENT_BYTES_MAX)) as u32;
-    let there = numbers(&segments).map_err(OpenProblem::io("list its segments"))?;
+    let present = numbers(&segments).map_err(OpenProblem::io("list its segments"))?;
 
     let mut store = Store {
         segment_bytes: options.segment_bytes.unwrap_or(share),
@@ -140,28 +140,28 @@ fn open(path: &Path, cluster: ClusterId, options: Options) -> Result<Arc<Store>,
         unclaimed: Condvar::new(),
         promised: AtomicU64::new(0),
         uncommitted: Mutex::default(),
-        backups: Backups::default(),
+        backups: BackupFolderState::default(),
         counter,
         counters: Counters::default(),
     };
     let known = store.read_journal()?;
     store.options.progress.answered();
-    let mut looking = Looking { store: &store, unfinished: Vec::new(), unreadable: 0 };
+    let mut scan = SegmentScan { store: &store, unfinished: Vec::new(), unreadable: 0 };
     let (mut recovery, journal) = match known {
         Some((recovery, journal, next)) => (recovery, Some((journal, next))),
         None => (Recovery::default(), None),
     };
-    let in_missing_segments = recovery.index.blocks().filter(|(_, place)| !there.contains(&place.segment));
+    let in_missing_segments = recovery.index.blocks().filter(|(_, place)| !present.contains(&place.segment));
     let displaced: Vec<BlockId> = in_missing_segments.map(|(block, _)| block).collect();
-    recovery.found(&there);
-    let to_erase = looking.look_through(&mut recovery, &there)?;
+    recovery.found(&present);
+    let to_erase = scan.scan_unsealed(&mut recovery, &present)?;
     // After a power failure, the journal may not record that a compaction moved blocks. The scan above has
     // found those blocks again.
     let gone = displaced.into_iter().filter(|&block| recovery.index.get(block).is_none()).count();
     if gone > 0 {
         tracing::error!(path = %path.display(), blocks = gone, "segments are gone, and their blocks with them");
     }
-    let unfinished = looking.unfinished;
+    let unfinished = scan.unfinished;
     let rewrite = recovery.changed || !to_erase.is_empty() || journal.is_none();
     store.next_segment = AtomicU64::new(u64::from(recovery.next_segment()));
     // A journal that will be rewritten gets no more entries. It lacks the blocks that the scan has just
@@ -169,22 +169,22 @@ fn open(path: &Path, cluster: ClusterId, options: Options) -> Result<Arc<Store>,
     let journal = journal.filter(|_| !rewrite);
     let (journal, next) = journal.map_or((None, 1), |(journal, next)| (Some(journal), next));
     store.books = Mutex::new(Books::new(recovery.index, journal, next));
-    let cut_off = store.measure(&there)?;
+    let cut_off = store.measure(&present)?;
     if gone > 0 || cut_off > 0 {
         store.reset_counter();
     }
     let store = Arc::new(store);
     if !store.read_only {
-        store.put_right(&to_erase, unfinished, rewrite).map_err(open_problem)?;
+        store.repair_after_open(&to_erase, unfinished, rewrite).map_err(open_problem)?;
     }
     store.open_backups();
     Ok(store)
 }
 
-fn freeing(root: &OwnedFd) -> Result<Freeing, Errno> {
+fn freeing(root: &OwnedFd) -> Result<HoleGranularity, Errno> {
     const BTRFS_SUPER_MAGIC: u32 = 0x9123_683e;
     let is_btrfs = rfs::fstatfs(root)?.f_type as u32 == BTRFS_SUPER_MAGIC;
-    Ok(if is_btrfs { Freeing::Extents } else { Freeing::Pages })
+    Ok(if is_btrfs { HoleGranularity::Extents } else { HoleGranularity::Pages })
 }
 
 fn open_problem(error: StoreError) -> OpenProblem {
@@ -207,7 +207,7 @@ pub fn numbers(segments: &OwnedFd) -> Result<BTreeSet<u32>, Errno> {
 }
 
 /// A segment that is not sealed.
-struct Unfinished {
+struct UnsealedSegment {
     segment: Arc<Segment>,
     /// The offset at which the segment's records end. `None` if parts of the segment are unreadable, in which
     /// case it is left unchanged.
@@ -215,20 +215,20 @@ struct Unfinished {
 }
 
 /// State of the scan of the segments that the journal does not record as sealed.
-struct Looking<'a> {
+struct SegmentScan<'a> {
     store: &'a Store,
-    unfinished: Vec<Unfinished>,
+    unfinished: Vec<UnsealedSegment>,
     unreadable: u32,
 }
 
-impl Looking<'_> {
-    fn look_through(
+impl SegmentScan<'_> {
+    fn scan_unsealed(
         &mut self,
         recovery: &mut Recovery,
-        there: &BTreeSet<u32>,
+        present: &BTreeSet<u32>,
     ) -> Result<Vec<ToErase>, OpenProblem> {
         let mut to_erase = Vec::new();
-        for &number in there {
+        for &number in present {
             if recovery.is_sealed(number) {
                 continue;
             }
@@ -260,7 +260,7 @@ impl Looking<'_> {
             }
             if !walk.sealed {
                 let end = (readable && unreadable == 0).then(|| recovery.end(number, &walk));
-                self.unfinished.push(Unfinished { segment, end });
+                self.unfinished.push(UnsealedSegment { segment, end });
             }
         }
         Ok(to_erase)
@@ -282,7 +282,7 @@ impl Looking<'_> {
                 return true;
             }
             self.store.options.progress.answered();
-            let ahead = LOOK_BYTES.min((length - at) as usize).max(into.len());
+            let ahead = SCAN_READ_BYTES.min((length - at) as usize).max(into.len());
             let read = |length| segment.file.read(u64::from(at), length);
             // Retry without read-ahead, because the unreadable spot may be after the requested bytes.
             let Ok(bytes) = read(ahead).or_else(|_| read(into.len())) else {
@@ -312,9 +312,9 @@ impl Store {
     /// # Errors
     /// An I/O error if any part of the segment cannot be read.
     pub(super) fn erased_in(&self, segment: &Segment) -> Result<Vec<Entry>, StoreError> {
-        let mut looking = Looking { store: self, unfinished: Vec::new(), unreadable: 0 };
-        let walk = looking.walk(segment).map_err(super::io_error("look at a segment"))?;
-        if looking.unreadable > 0 {
+        let mut scan = SegmentScan { store: self, unfinished: Vec::new(), unreadable: 0 };
+        let walk = scan.walk(segment).map_err(super::io_error("look at a segment"))?;
+        if scan.unreadable > 0 {
             return Err(super::io_error("read a segment")(Errno::IO));
         }
         let erased = walk.records.into_iter().filter(|(_, record)| record.kind == Kind::Erased);
@@ -379,9 +379,9 @@ impl Store {
 
     /// Reads the sizes of the segments from the file system, and logs segments that are too short for their
     /// known blocks. Returns the number of truncated blocks. Reads will report them as corrupt.
-    fn measure(&self, there: &BTreeSet<u32>) -> Result<u64, OpenProblem> {
+    fn measure(&self, present: &BTreeSet<u32>) -> Result<u64, OpenProblem> {
         let mut lengths = BTreeMap::new();
-        for &number in there {
+        for &number in present {
             let stat = match rfs::statat(&self.segments, segment_name(number), rfs::AtFlags::SYMLINK_NOFOLLOW)
             {
                 Ok(stat) => stat,
@@ -415,15 +415,15 @@ impl Store {
 
     /// Erases incomplete records, resumes writing to segments that are not full, and makes all these changes
     /// durable.
-    fn put_right(
+    fn repair_after_open(
         self: &Arc<Self>,
         to_erase: &[ToErase],
-        unfinished: Vec<Unfinished>,
+        unfinished: Vec<UnsealedSegment>,
         rewrite: bool,
     ) -> Result<(), StoreError> {
         // The contents of unsealed segments are about to be used, so make them durable. This matters most
         // when another copy of a block is erased in their favor.
-        for Unfinished { segment, .. } in &unfinished {
+        for UnsealedSegment { segment, .. } in &unfinished {
             segment.sync(self)?;
         }
         for &ToErase { block, place } in to_erase {
@@ -433,7 +433,7 @@ impl Store {
             }
         }
         let mut lanes = [&self.small, &self.large].into_iter();
-        for Unfinished { segment, end } in unfinished {
+        for UnsealedSegment { segment, end } in unfinished {
             let Some(end) = end else { continue };
             segment.file.truncate(u64::from(end)).map_err(super::io_error("cut off a torn end"))?;
             segment.sync(self)?;

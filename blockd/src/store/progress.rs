@@ -11,10 +11,10 @@ use parking_lot::Mutex;
 
 /// The progress of opening a disk, shared between the thread that opens it and the threads that query it.
 #[derive(Debug, Clone, Default)]
-pub struct Progress(Arc<Mutex<Opening>>);
+pub struct Progress(Arc<Mutex<DiskOpenPhase>>);
 
 #[derive(Default)]
-enum Opening {
+enum DiskOpenPhase {
     #[default]
     NotBegun,
     Underway {
@@ -26,12 +26,12 @@ enum Opening {
 }
 
 /// Omits the key.
-impl std::fmt::Debug for Opening {
+impl std::fmt::Debug for DiskOpenPhase {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
-            Opening::NotBegun => "NotBegun",
-            Opening::Underway { .. } => "Underway",
-            Opening::Over => "Over",
+            DiskOpenPhase::NotBegun => "NotBegun",
+            DiskOpenPhase::Underway { .. } => "Underway",
+            DiskOpenPhase::Over => "Over",
         })
     }
 }
@@ -40,29 +40,31 @@ impl Progress {
     /// Records that this process has locked the disk and is starting to read it.
     pub(super) fn begin(&self, identity: &Identity) {
         let mut opening = self.0.lock();
-        if matches!(*opening, Opening::NotBegun) {
+        if matches!(*opening, DiskOpenPhase::NotBegun) {
             let id = identity.service;
             let key = identity.key;
-            *opening = Opening::Underway { id, key, answered: Instant::now() };
+            *opening = DiskOpenPhase::Underway { id, key, answered: Instant::now() };
         }
     }
 
     /// Records that the disk has completed a read.
     pub fn answered(&self) {
-        if let Opening::Underway { answered, .. } = &mut *self.0.lock() {
+        if let DiskOpenPhase::Underway { answered, .. } = &mut *self.0.lock() {
             *answered = Instant::now();
         }
     }
 
     /// Records that the attempt to open the disk has ended, successfully or not.
     pub fn end(&self) {
-        *self.0.lock() = Opening::Over;
+        *self.0.lock() = DiskOpenPhase::Over;
     }
 
     /// Returns the id and key of the disk if it is being opened and has responded within the last `silence`.
     pub fn opening(&self, silence: Duration) -> Option<(BlockServiceId, mac::Key)> {
         match &*self.0.lock() {
-            Opening::Underway { id, key, answered } if answered.elapsed() <= silence => Some((*id, *key)),
+            DiskOpenPhase::Underway { id, key, answered } if answered.elapsed() <= silence => {
+                Some((*id, *key))
+            }
             _ => None,
         }
     }

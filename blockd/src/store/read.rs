@@ -11,8 +11,8 @@ use eggs_blockd_core::recovery::VERIFY_BYTES;
 use eggs_proto::{BlockError, BlockId, pb};
 use rustix::fs::Advice;
 
-use super::arm::{STEP_BYTES, worth_reading};
-use super::direct::Direct;
+use super::arm::{STEP_BYTES, prefetch_range};
+use super::direct::DirectReader;
 use super::segment::Segment;
 use super::{Store, StoreError, io_error};
 
@@ -23,7 +23,7 @@ pub struct StoredBlock<'a> {
     segment: Arc<Segment>,
     block: BlockId,
     place: Location,
-    direct: OnceLock<Direct>,
+    direct: OnceLock<DirectReader>,
 }
 
 impl Store {
@@ -66,7 +66,7 @@ impl StoredBlock<'_> {
     pub fn will_read(&self, offset: u32, length: u32) {
         let at = u64::from(self.place.extent().data_at) + u64::from(offset);
         let last_byte = at + u64::from(length.saturating_sub(1));
-        if let Some(direct) = Direct::open(self.store, &self.segment, last_byte) {
+        if let Some(direct) = DirectReader::open(self.store, &self.segment, last_byte) {
             self.direct.get_or_init(|| direct);
         } else if !self.store.is_hard_disk() {
             self.segment.file.advise(at, u64::from(length), Advice::WillNeed);
@@ -77,7 +77,7 @@ impl StoredBlock<'_> {
     /// one seek. Short blocks are left to the kernel, whose read-ahead fetches their neighbours.
     fn load(&self, offset: u32, length: u32) {
         if self.store.is_hard_disk() && self.place.size >= ALIGNED_BYTES_MIN {
-            self.store.load(&self.segment.file, worth_reading(self.place, offset..offset + length));
+            self.store.load(&self.segment.file, prefetch_range(self.place, offset..offset + length));
         }
     }
 
@@ -124,7 +124,7 @@ impl StoredBlock<'_> {
     /// Reads the checksums of the pages `first..last`.
     fn read_sums(&self, first: u32, last: u32) -> Result<Vec<u8>, StoreError> {
         let at = u64::from(self.place.extent().sums_at() + 4 * first);
-        self.segment.file.read(at, 4 * (last - first) as usize).map_err(|error| self.unread(error))
+        self.segment.file.read(at, 4 * (last - first) as usize).map_err(|error| self.read_error(error))
     }
 
     /// Reads one page for each checksum in `sums`, starting at page `first`, and verifies the pages.
@@ -136,8 +136,8 @@ impl StoredBlock<'_> {
         if let Some(bytes) = self.direct.get().and_then(|direct| direct.read(at, length)).filter(is_right) {
             return Ok(bytes);
         }
-        let bytes = self.segment.file.read(at, length).map_err(|error| self.unread(error))?;
-        Some(bytes.into()).filter(is_right).ok_or_else(|| self.wrong())
+        let bytes = self.segment.file.read(at, length).map_err(|error| self.read_error(error))?;
+        Some(bytes.into()).filter(is_right).ok_or_else(|| self.mismatch_error())
     }
 
     /// Reads a range of a cell, and computes the CRCs of the cell's other bytes from their page checksums.
@@ -184,12 +184,12 @@ impl StoredBlock<'_> {
         self.load(0, STEP_BYTES);
         let mut header = [0; RECORD_HEADER_BYTES];
         let offset = u64::from(self.place.offset);
-        self.segment.file.read_exact(&mut header, offset).map_err(|error| self.unread(error))?;
+        self.segment.file.read_exact(&mut header, offset).map_err(|error| self.read_error(error))?;
         let expected = Record::block(self.block, self.place.size, self.place.crc);
         let found = Record::decode(&header, self.store.seal_key(), self.place.segment, offset);
         match found {
             Ok(found) if found == expected => {}
-            Ok(Record { kind: Kind::Erased, .. }) => return Err(self.wrong()),
+            Ok(Record { kind: Kind::Erased, .. }) => return Err(self.mismatch_error()),
             Ok(_) => return Err(self.corrupt("its header is of another block")),
             Err(error) => return Err(self.corrupt(&error.to_string())),
         }
@@ -236,7 +236,7 @@ impl StoredBlock<'_> {
     }
 
     /// Returns the error for unexpected bytes: the block was erased or moved meanwhile, or is damaged.
-    fn wrong(&self) -> StoreError {
+    fn mismatch_error(&self) -> StoreError {
         match self.store.books.lock().index.get(self.block) {
             None => BlockError::UnknownBlock.into(),
             Some(place) if place != self.place => BlockError::Busy.into(),
@@ -244,7 +244,7 @@ impl StoredBlock<'_> {
         }
     }
 
-    fn unread(&self, error: std::io::Error) -> StoreError {
+    fn read_error(&self, error: std::io::Error) -> StoreError {
         match error.kind() {
             std::io::ErrorKind::UnexpectedEof => self.corrupt("it is cut off"),
             _ => io_error("read a block")(error),

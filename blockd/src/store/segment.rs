@@ -21,12 +21,12 @@ use super::{Counters, Store, StoreError, io_error};
 /// for it.
 #[derive(Debug, Default)]
 pub struct GroupSync {
-    state: Mutex<Syncing>,
+    state: Mutex<GroupSyncState>,
     done: Condvar,
 }
 
 #[derive(Debug, Default)]
-struct Syncing {
+struct GroupSyncState {
     asked: u64,
     durable: u64,
     busy: bool,
@@ -157,12 +157,12 @@ pub struct Whole {
 /// An append stream: the open segment for one kind of write, either complete or streamed blocks.
 #[derive(Debug, Default)]
 pub struct Lane {
-    open: Mutex<Option<Open>>,
+    open: Mutex<Option<AppendSegment>>,
 }
 
 /// The segment to which a `Lane` appends. The `Lane` counts as one of the segment's writers.
 #[derive(Debug)]
-struct Open {
+struct AppendSegment {
     segment: Arc<Segment>,
     end: u32,
 }
@@ -170,7 +170,7 @@ struct Open {
 impl Lane {
     /// Resumes appending to a segment at offset `end`.
     pub fn resume(&self, segment: &Arc<Segment>, end: u32) {
-        *self.open.lock() = Some(Open::new(Arc::clone(segment), end));
+        *self.open.lock() = Some(AppendSegment::new(Arc::clone(segment), end));
     }
 
     /// Appends complete blocks without syncing them. Returns their locations in order.
@@ -178,13 +178,13 @@ impl Lane {
     /// # Errors
     /// I/O errors of the disk. After an error none of the blocks is stored.
     pub fn append(&self, store: &Arc<Store>, blocks: &[Whole]) -> Result<(Hold, Vec<Location>), StoreError> {
-        let room = blocks.iter().map(|block| record_bytes_max(block.record.size)).sum();
+        let needed_bytes = blocks.iter().map(|block| record_bytes_max(block.record.size)).sum();
         let mut slot = self.open.lock();
-        let open = Lane::with_room(&mut slot, store, room)?;
+        let open = Lane::segment_with_space(&mut slot, store, needed_bytes)?;
         let segment = Arc::clone(&open.segment);
         let start = open.end;
         let mut places = Vec::with_capacity(blocks.len());
-        let mut bytes = Vec::with_capacity(room as usize);
+        let mut bytes = Vec::with_capacity(needed_bytes as usize);
         let mut end = start;
         for Whole { record, data, sums } in blocks {
             let extent = record.extent(end);
@@ -225,7 +225,7 @@ impl Lane {
     /// I/O errors of the disk.
     pub fn reserve(&self, store: &Arc<Store>, record: Record) -> Result<(Hold, Location), StoreError> {
         let mut slot = self.open.lock();
-        let open = Lane::with_room(&mut slot, store, record_bytes_max(record.size))?;
+        let open = Lane::segment_with_space(&mut slot, store, record_bytes_max(record.size))?;
         let segment = Arc::clone(&open.segment);
         let offset = open.end;
         let extent = record.extent(offset);
@@ -251,7 +251,7 @@ impl Lane {
     /// I/O errors of the disk. The segment then stays open, so that a later call can try again.
     pub fn seal_if_wasteful(&self, store: &Store, is_eager: bool) -> Result<(), StoreError> {
         let mut slot = self.open.lock();
-        let Some(Open { segment, end }) = &*slot else { return Ok(()) };
+        let Some(AppendSegment { segment, end }) = &*slot else { return Ok(()) };
         // Unfinished records are not in the index yet, so they would look dead.
         if segment.holds.load(Ordering::Acquire) > 1 || segment.group.has_failed() {
             return Ok(());
@@ -266,32 +266,32 @@ impl Lane {
 
     /// Frees the space that the file system has allocated ahead of the open segment's end.
     pub fn trim(&self) {
-        if let Some(Open { segment, end }) = &*self.open.lock() {
+        if let Some(AppendSegment { segment, end }) = &*self.open.lock() {
             segment.file.trim(u64::from(*end));
         }
     }
 
     /// Returns the open segment, or a new segment if the open one is full.
-    fn with_room<'a>(
-        slot: &'a mut Option<Open>,
+    fn segment_with_space<'a>(
+        slot: &'a mut Option<AppendSegment>,
         store: &Arc<Store>,
-        room: u64,
-    ) -> Result<&'a mut Open, StoreError> {
-        let full = |open: &Open| {
+        needed_bytes: u64,
+    ) -> Result<&'a mut AppendSegment, StoreError> {
+        let full = |open: &AppendSegment| {
             open.segment.group.has_failed()
                 || open.end >= store.segment_bytes
-                || u64::from(open.end) + room > u64::from(SEGMENT_BYTES_MAX)
+                || u64::from(open.end) + needed_bytes > u64::from(SEGMENT_BYTES_MAX)
         };
         if slot.as_ref().is_some_and(full) {
             Lane::close(slot, store);
         }
         match slot {
             Some(open) => Ok(open),
-            None => Ok(slot.insert(Open::new(store.new_segment()?, 0))),
+            None => Ok(slot.insert(AppendSegment::new(store.new_segment()?, 0))),
         }
     }
 
-    fn close(slot: &mut Option<Open>, store: &Store) {
+    fn close(slot: &mut Option<AppendSegment>, store: &Store) {
         if let Some(open) = slot.take() {
             open.segment.end.store(open.end, Ordering::Release);
             open.segment.release(store);
@@ -299,10 +299,10 @@ impl Lane {
     }
 }
 
-impl Open {
-    fn new(segment: Arc<Segment>, end: u32) -> Open {
+impl AppendSegment {
+    fn new(segment: Arc<Segment>, end: u32) -> AppendSegment {
         segment.holds.fetch_add(1, Ordering::AcqRel);
-        Open { segment, end }
+        AppendSegment { segment, end }
     }
 }
 

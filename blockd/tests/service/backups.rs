@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use crate::support::*;
 use bytes::Bytes;
-use eggs_backup_core::files::{FILE_BYTES_MAX, Name};
+use eggs_backup_core::files::{BackupFileName, FILE_BYTES_MAX};
 use eggs_blockd::DiskConfig;
 use eggs_blockd::limits::BACKUP_NAMES_MAX;
 use eggs_blockd::store::{Doing, Fault, Faults, Options};
@@ -17,7 +17,7 @@ use eggs_proto::{BlockError, ServiceError as _, pb};
 use rustix::io::Errno;
 
 pub fn name(number: u64) -> String {
-    Name::Manifest(number).to_string()
+    BackupFileName::Manifest(number).to_string()
 }
 
 pub fn put(name: &str, data: &Bytes) -> Op {
@@ -91,7 +91,7 @@ async fn files_never_change_and_count_as_used_space() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_long_list_comes_in_pages() {
+async fn long_listing_is_paginated() {
     let folder = tempfile::tempdir().unwrap();
     let daemon = Daemon::start(vec![disk(folder.path())]).await;
     let names = (0..=BACKUP_NAMES_MAX as u64).map(name).collect::<Vec<_>>();
@@ -107,7 +107,7 @@ async fn a_long_list_comes_in_pages() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_daemons_ask_and_only_for_names_of_backups() {
+async fn backup_requests_require_daemon_pass_and_valid_names() {
     let folder = tempfile::tempdir().unwrap();
     let daemon = Daemon::start(vec![disk(folder.path())]).await;
     let bytes = contents(1, 100);

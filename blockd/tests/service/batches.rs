@@ -14,7 +14,7 @@ use eggs_blockd::store::{Doing, Fault, Faults, Options};
 use eggs_proto::{BlockError, ServiceError, pb};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn blocks_of_several_disks_go_in_and_come_out_together() {
+async fn batches_write_read_and_erase_across_several_disks() {
     let folder = tempfile::tempdir().unwrap();
     let paths = ["a", "b", "c"].map(|name| folder.path().join(name));
     let daemon = Daemon::start(paths.iter().map(disk).collect()).await;
@@ -49,7 +49,7 @@ async fn blocks_of_several_disks_go_in_and_come_out_together() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_block_is_answered_for_itself() {
+async fn each_block_in_a_batch_gets_its_own_result() {
     let folder = tempfile::tempdir().unwrap();
     let paths = ["a", "b"].map(|name| folder.path().join(name));
     let daemon = Daemon::start(paths.iter().map(disk).collect()).await;
@@ -118,7 +118,7 @@ async fn each_block_is_answered_for_itself() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn requests_that_are_too_much_are_refused_as_a_whole() {
+async fn oversized_batches_are_rejected_as_a_whole() {
     let folder = tempfile::tempdir().unwrap();
     let daemon = Daemon::start(vec![disk(folder.path())]).await;
     let id = identity(folder.path());
@@ -146,15 +146,15 @@ fn slow(path: &Path, delay: Duration) -> eggs_blockd::DiskConfig {
 }
 
 /// A daemon in a separate process: this test binary, run again with the directory of its disks in [`FOLDER`].
-struct Alone {
+struct DaemonSubprocess {
     process: std::process::Child,
     address: String,
 }
 
 const FOLDER: &str = "EGGS_TEST_FOLDER";
 
-impl Alone {
-    fn start(test: &str, folder: &Path) -> Alone {
+impl DaemonSubprocess {
+    fn start(test: &str, folder: &Path) -> DaemonSubprocess {
         let program = std::env::current_exe().unwrap();
         let mut process = Command::new(program)
             .args([test, "--exact", "--nocapture"])
@@ -173,7 +173,7 @@ impl Alone {
             assert!(begun.elapsed() < Duration::from_secs(60), "the daemon does not start");
             std::thread::sleep(Duration::from_millis(10));
         };
-        Alone { process, address }
+        DaemonSubprocess { process, address }
     }
 
     /// Runs the daemon in the child process until the parent stops it or exits.
@@ -201,11 +201,12 @@ impl Alone {
 async fn many_clients_of_a_slow_disk_are_told_to_come_back_and_memory_is_bounded() {
     if let Some(folder) = std::env::var_os(FOLDER).map(PathBuf::from) {
         let slow = slow(&folder.join("slow"), Duration::from_millis(300));
-        return Alone::run(Daemon::start(vec![slow, disk(folder.join("well"))]).await, &folder).await;
+        return DaemonSubprocess::run(Daemon::start(vec![slow, disk(folder.join("well"))]).await, &folder)
+            .await;
     }
     let folder = tempfile::tempdir().unwrap();
     let test = "batches::many_clients_of_a_slow_disk_are_told_to_come_back_and_memory_is_bounded";
-    let daemon = Alone::start(test, folder.path());
+    let daemon = DaemonSubprocess::start(test, folder.path());
     let [slow, well] = ["slow", "well"].map(|name| identity(folder.path().join(name)));
     let before = daemon.peak_bytes();
     let clients: Vec<_> = (0..8).map(|_| client(&daemon.address)).collect();
@@ -240,7 +241,7 @@ async fn many_clients_of_a_slow_disk_are_told_to_come_back_and_memory_is_bounded
     println!("{} MiB more", grown >> 20);
     // The limit from `limits.rs`: twice the held contents, plus incomplete messages, plus the data that waits
     // in the connections.
-    let most = 2 * BATCHES_BYTES_MAX + BATCHES_RECEIVED_MAX * BYTES + clients.len() * (8 << 20);
-    assert!(grown < most, "{grown} bytes, at most {most}");
+    let max = 2 * BATCHES_BYTES_MAX + BATCHES_RECEIVED_MAX * BYTES + clients.len() * (8 << 20);
+    assert!(grown < max, "{grown} bytes, at most {max}");
     daemon.stop();
 }

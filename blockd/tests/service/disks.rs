@@ -22,7 +22,7 @@ fn lost(stats: &[eggs_proto::pb::BlockServiceStats]) -> Vec<bool> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lost_disk_is_reported_and_recovers_beside_the_others() {
+async fn lost_disk_is_reported_and_recovers_while_others_serve() {
     let folder = tempfile::tempdir().unwrap();
     let paths = ["a", "b"].map(|name| folder.path().join(name));
     let daemon = Daemon::start(paths.iter().map(disk).collect()).await;
@@ -76,7 +76,7 @@ async fn a_disk_is_lost_at_the_first_failure() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_disk_that_should_exist_and_does_not_is_lost_not_new() {
+async fn missing_known_disk_is_lost_and_not_reformatted() {
     let folder = tempfile::tempdir().unwrap();
     let paths = ["a", "b"].map(|name| folder.path().join(name));
     let expected = |path: &std::path::PathBuf| eggs_blockd::DiskConfig {
@@ -134,7 +134,7 @@ fn tree(path: &Path) -> Vec<(std::path::PathBuf, Vec<u8>)> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_not_ours_is_refused_in_one_line_and_untouched() {
+async fn unusable_disk_is_rejected_unmodified_with_one_line_error() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("a");
     let fresh = folder.path().join("fresh");
@@ -182,7 +182,7 @@ async fn what_is_not_ours_is_refused_in_one_line_and_untouched() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_disk_of_another_cluster_does_not_keep_the_others_from_being_served() {
+async fn foreign_disk_does_not_block_other_disks() {
     let folder = tempfile::tempdir().unwrap();
     let [foreign, right] = ["foreign", "right"].map(|name| folder.path().join(name));
     let elsewhere = Config { cluster: ClusterId([9; 16]), disks: vec![disk(&foreign)] };
@@ -192,8 +192,8 @@ async fn a_disk_of_another_cluster_does_not_keep_the_others_from_being_served() 
     assert_eq!(known_cluster(&[disk(&foreign), disk(&right)]), None);
 
     let daemon = Daemon::start(vec![disk(&foreign), disk(&right)]).await;
-    let told = daemon.service.registration("here:1").block_services;
-    assert_eq!((told.len(), told[0].path.as_str()), (1, right.to_str().unwrap()));
+    let reports = daemon.service.registration("here:1").block_services;
+    assert_eq!((reports.len(), reports[0].path.as_str()), (1, right.to_str().unwrap()));
     let bytes = contents(1, 100);
     daemon.write(write(&identity(&right), block(1), &bytes)).await.unwrap();
     assert!(daemon.service.health()().is_ok());
@@ -202,7 +202,7 @@ async fn a_disk_of_another_cluster_does_not_keep_the_others_from_being_served() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn inspecting_says_what_the_journal_knows_and_the_segments_lack() {
+async fn inspect_reports_journaled_blocks_missing_from_segments() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("disk");
     let small = eggs_blockd::store::Options { segment_bytes: Some(4 << 20), ..Default::default() };
@@ -225,16 +225,16 @@ async fn inspecting_says_what_the_journal_knows_and_the_segments_lack() {
         let text = |bytes| String::from_utf8(bytes).unwrap();
         (inspect.status.code(), text(inspect.stdout), text(inspect.stderr))
     };
-    let (code, blocks, said) = inspect(&[&path]);
-    assert_eq!((code, blocks.matches(" good").count(), said.as_str()), (Some(0), 9, ""), "{blocks}");
+    let (code, blocks, stderr) = inspect(&[&path]);
+    assert_eq!((code, blocks.matches(" good").count(), stderr.as_str()), (Some(0), 9, ""), "{blocks}");
 
     std::fs::File::options().write(true).open(cut).unwrap().set_len(4096).unwrap();
     std::fs::remove_file(gone).unwrap();
-    let (code, blocks, said) = inspect(&[folder.path(), &path]);
+    let (code, blocks, stderr) = inspect(&[folder.path(), &path]);
     let bad = blocks.matches(" damaged").count() + blocks.matches(" missing").count();
     assert_eq!((code, blocks.matches(" good").count() + bad), (Some(1), 9), "{blocks}");
-    assert!(blocks.contains(" missing") && said.contains(" missing: in the journal"), "{blocks}{said}");
-    assert!(said.contains("not a disk of EggsFS: no file 'identity'"), "{said}");
+    assert!(blocks.contains(" missing") && stderr.contains(" missing: in the journal"), "{blocks}{stderr}");
+    assert!(stderr.contains("not a disk of EggsFS: no file 'identity'"), "{stderr}");
 
     // Reads of the missing blocks fail, but the disk is served.
     let daemon = Daemon::start(vec![disk(&path)]).await;
@@ -246,7 +246,7 @@ async fn inspecting_says_what_the_journal_knows_and_the_segments_lack() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_block_is_never_passed_off_as_good() {
+async fn damaged_data_is_never_returned_as_valid() {
     let folder = tempfile::tempdir().unwrap();
     let daemon = Daemon::start(vec![disk(folder.path())]).await;
     let identity = identity(folder.path());
@@ -267,7 +267,7 @@ async fn a_damaged_block_is_never_passed_off_as_good() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_crowd_on_one_disk_leaves_the_others_alone() {
+async fn saturated_disk_does_not_block_other_disks() {
     let folder = tempfile::tempdir().unwrap();
     let paths = ["a", "b"].map(|name| folder.path().join(name));
     let daemon = Daemon::start(paths.iter().map(disk).collect()).await;
@@ -293,7 +293,7 @@ async fn a_crowd_on_one_disk_leaves_the_others_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_disk_that_does_not_end_its_writes_is_lost_until_it_does() {
+async fn disk_with_hung_write_is_lost_until_write_completes() {
     let folder = tempfile::tempdir().unwrap();
     let paths = ["a", "b"].map(|name| folder.path().join(name));
     let faults = Arc::new(Faults::default());
@@ -332,7 +332,7 @@ fn hangs_in_opening(path: &Path, open_max: Duration) -> (DiskConfig, Arc<Faults>
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_start_goes_on_without_a_disk_that_takes_long_to_open() {
+async fn startup_continues_without_slow_disk() {
     let folder = tempfile::tempdir().unwrap();
     let paths = ["a", "b"].map(|name| folder.path().join(name));
     let daemon = Daemon::start(paths.iter().map(disk).collect()).await;
@@ -346,10 +346,10 @@ async fn a_start_goes_on_without_a_disk_that_takes_long_to_open() {
     // On a busy machine, startup may also continue without the healthy disk, so wait for it.
     daemon.until(|stats| lost(stats) == [false, false] && !stats[1].read_only).await;
     daemon.write(write(&b, block(1), &bytes)).await.unwrap();
-    let told = daemon.service.registration("here:1").block_services;
+    let reports = daemon.service.registration("here:1").block_services;
     let opening = |disk: &eggs_proto::pb::BlockServiceReport| (disk.id, disk.opening, disk.read_only);
     assert_eq!(
-        told.iter().map(opening).collect::<Vec<_>>(),
+        reports.iter().map(opening).collect::<Vec<_>>(),
         [(a.service.0, true, true), (b.service.0, false, false)]
     );
     assert_eq!(lost(&daemon.stats().await), [false, false], "it is there");
@@ -381,7 +381,7 @@ async fn slow_disks_are_opened_at_the_same_time() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_the_process_lacks_is_not_held_against_a_disk() {
+async fn resource_shortage_does_not_count_as_disk_error() {
     let folder = tempfile::tempdir().unwrap();
     let faults = Arc::new(Faults::default());
     let options = Options { faults: Some(Arc::clone(&faults)), ..Options::default() };
@@ -401,7 +401,7 @@ async fn what_the_process_lacks_is_not_held_against_a_disk() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_disk_that_the_process_cannot_open_yet_is_served_later_and_never_lost() {
+async fn descriptor_shortage_delays_opening_without_losing_disk() {
     let folder = tempfile::tempdir().unwrap();
     open(vec![disk(folder.path())]).stop().await;
     // Removing the journal forces it to be rewritten when the disk is opened.

@@ -6,17 +6,17 @@ use std::path::Path;
 use crate::backups::{ask, name, put};
 use crate::registration::{FakeShuckle, Running, command, refused};
 use crate::support::*;
-use eggs_backup_core::{Place as _, PlaceError};
+use eggs_backup_core::{BackupStorage as _, PlaceError};
 use eggs_blockd::offline::{OfflineDisk, OfflineError, Peeked, peek};
-use eggs_blockd::{Config, Owner, Service, known_cluster};
+use eggs_blockd::{Config, DiskOwner, Service, known_cluster};
 use eggs_daemon::Secret;
 use eggs_proto::{ClusterId, flags, pb};
 
-fn restored(restores: u32) -> Owner {
-    Owner { cluster: ClusterId([100 + restores as u8; 16]), restores }
+fn restored(restores: u32) -> DiskOwner {
+    DiskOwner { cluster: ClusterId([100 + restores as u8; 16]), restores }
 }
 
-fn owner_of(path: &Path) -> Owner {
+fn owner_of(path: &Path) -> DiskOwner {
     peek(path).unwrap().owner
 }
 
@@ -33,7 +33,7 @@ async fn a_restore_reads_a_disk_and_takes_it_from_the_old_cluster() {
     ask(&daemon, put(&name(1), &bytes)).await.unwrap();
     assert_eq!(
         peek(path),
-        Some(Peeked { formatted_by: CLUSTER, owner: Owner::first(CLUSTER), has_backup: true })
+        Some(Peeked { formatted_by: CLUSTER, owner: DiskOwner::first(CLUSTER), has_backup: true })
     );
     assert_eq!(OfflineDisk::open(path).unwrap_err(), OfflineError::InUse);
     daemon.stop().await;
@@ -48,7 +48,7 @@ async fn a_restore_reads_a_disk_and_takes_it_from_the_old_cluster() {
         offline.take_over(restored(restores)).unwrap();
         assert_eq!((offline.owner(), owner_of(path)), (restored(restores), restored(restores)));
     }
-    for earlier in [restored(1), Owner { restores: 2, ..restored(1) }, Owner::first(CLUSTER)] {
+    for earlier in [restored(1), DiskOwner { restores: 2, ..restored(1) }, DiskOwner::first(CLUSTER)] {
         assert!(matches!(offline.take_over(earlier), Err(OfflineError::TakenOver(_))), "{earlier:?}");
     }
     assert_eq!((offline.service(), offline.formatted_by()), (formatted.service, CLUSTER));
@@ -122,8 +122,8 @@ async fn a_restored_cluster_takes_over_the_disks_that_it_lists() {
     for (name, words) in
         [("unlisted", "it belongs to another cluster"), ("later", "was taken over by a restore")]
     {
-        let (code, said) = refused(command(folder.path(), &address, &[name, "new"])).await;
-        assert_eq!((code, said.contains(words)), (Some(1), true), "{said}");
+        let (code, stderr) = refused(command(folder.path(), &address, &[name, "new"])).await;
+        assert_eq!((code, stderr.contains(words)), (Some(1), true), "{stderr}");
         assert!(!folder.path().join("new").exists());
     }
 
@@ -131,13 +131,15 @@ async fn a_restored_cluster_takes_over_the_disks_that_it_lists() {
     let aside = folder.path().join("aside");
     fs::rename(late, &aside).unwrap();
     let _daemon = Running(command(folder.path(), &address, &["first", "late", "unlisted"]).spawn().unwrap());
-    let heard = shuckle.hears(|_| true).await;
-    let reported = heard.block_services.iter().map(|disk| (disk.id, disk.key.to_vec())).collect::<Vec<_>>();
+    let report = shuckle.wait_for_report(|_| true).await;
+    let reported = report.block_services.iter().map(|disk| (disk.id, disk.key.to_vec())).collect::<Vec<_>>();
     assert_eq!(reported, [(identity(first).service.0, identity(first).key.to_vec())]);
     fs::rename(&aside, late).unwrap();
     shuckle
-        .hears(|heard| heard.block_services.iter().filter(|disk| disk.problem.is_empty()).count() == 2)
+        .wait_for_report(|report| {
+            report.block_services.iter().filter(|disk| disk.problem.is_empty()).count() == 2
+        })
         .await;
     let owners = [first, late, unlisted, later].map(|path| owner_of(path));
-    assert_eq!(owners, [restored(1), restored(1), Owner::first(CLUSTER), restored(2)]);
+    assert_eq!(owners, [restored(1), restored(1), DiskOwner::first(CLUSTER), restored(2)]);
 }

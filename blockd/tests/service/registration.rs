@@ -27,7 +27,7 @@ pub struct FakeShuckle {
     refused: Arc<Mutex<Vec<u64>>>,
     /// The expected secret. If it is empty, any secret is accepted.
     expected: Arc<Mutex<Vec<u8>>>,
-    heard: Arc<Mutex<Option<pb::RegisterBlockServices>>>,
+    last_report: Arc<Mutex<Option<pb::RegisterBlockServices>>>,
     secret: Arc<Mutex<Vec<u8>>>,
 }
 
@@ -54,7 +54,7 @@ impl RegistryService for FakeShuckle {
                 Answer::Error(error)
             }
             Op::RegisterBlockServices(report) => {
-                *self.heard.lock().unwrap() = Some(report);
+                *self.last_report.lock().unwrap() = Some(report);
                 *self.secret.lock().unwrap() = request.header.unwrap().secret.to_vec();
                 Answer::Registered(pb::Registered::default())
             }
@@ -84,7 +84,7 @@ impl FakeShuckle {
             map,
             refused: Arc::default(),
             expected: Arc::default(),
-            heard: Arc::default(),
+            last_report: Arc::default(),
             secret: Arc::default(),
         };
         let listener = server::bind("127.0.0.1:0".parse().unwrap()).await.unwrap();
@@ -94,15 +94,15 @@ impl FakeShuckle {
         (shuckle, address)
     }
 
-    pub async fn hears(
+    pub async fn wait_for_report(
         &self,
         wanted: impl Fn(&pb::RegisterBlockServices) -> bool,
     ) -> pb::RegisterBlockServices {
         for _ in 0..12_000 {
-            if let Some(heard) = self.heard.lock().unwrap().take()
-                && wanted(&heard)
+            if let Some(last_report) = self.last_report.lock().unwrap().take()
+                && wanted(&last_report)
             {
-                return heard;
+                return last_report;
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
@@ -111,7 +111,7 @@ impl FakeShuckle {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_disk_lost_before_the_start_is_reported_by_the_id_the_cluster_remembers() {
+async fn disk_lost_before_startup_is_reported_with_id_from_cluster() {
     let folder = tempfile::tempdir().unwrap();
     let paths = ["a", "b"].map(|name| folder.path().join(name));
     let expected = |path: &std::path::PathBuf| DiskConfig { vacant: eggs_blockd::Vacant::Lost, ..disk(path) };
@@ -152,9 +152,9 @@ async fn a_disk_lost_before_the_start_is_reported_by_the_id_the_cluster_remember
             service.run_registration(&registry, "here".to_owned(), "here:1".to_owned(), stop).await
         })
     };
-    let heard = shuckle.hears(|heard| heard.block_services.len() == 2).await;
-    let lost = &heard.block_services[0];
-    let well = &heard.block_services[1];
+    let last_report = shuckle.wait_for_report(|last_report| last_report.block_services.len() == 2).await;
+    let lost = &last_report.block_services[0];
+    let well = &last_report.block_services[1];
     assert_eq!((lost.id, lost.key.to_vec()), (a.service.0, a.key.to_vec()));
     assert!(!lost.problem.is_empty());
     assert_eq!((well.id, well.problem.as_str()), (b.service.0, ""));
@@ -165,7 +165,7 @@ async fn a_disk_lost_before_the_start_is_reported_by_the_id_the_cluster_remember
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_disk_that_hangs_does_not_keep_the_others_from_being_heard_of() {
+async fn hung_format_does_not_block_heartbeats_of_other_disks() {
     let folder = tempfile::tempdir().unwrap();
     let paths = ["new", "right"].map(|name| folder.path().join(name));
     open(vec![disk(&paths[1])]).stop().await;
@@ -186,7 +186,7 @@ async fn a_new_disk_that_hangs_does_not_keep_the_others_from_being_heard_of() {
     };
     assert!(HEARTBEAT_INTERVAL + MAKE_MAX < STALE_AFTER, "the disk that is well would be taken for stale");
     for _ in 0..3 {
-        assert_eq!(shuckle.hears(|_| true).await.block_services.len(), 1);
+        assert_eq!(shuckle.wait_for_report(|_| true).await.block_services.len(), 1);
     }
     stop.cancel();
     registering.await.unwrap().unwrap();
@@ -214,7 +214,7 @@ impl Drop for Pipe {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_disk_that_the_cluster_refuses_is_not_served_and_the_others_are() {
+async fn rejected_disk_is_not_served_but_other_disks_are() {
     let folder = tempfile::tempdir().unwrap();
     let paths = ["a", "b"].map(|name| folder.path().join(name));
     let daemon = Daemon::start(paths.iter().map(disk).collect()).await;
@@ -230,8 +230,8 @@ async fn a_disk_that_the_cluster_refuses_is_not_served_and_the_others_are() {
             service.run_registration(&registry, "here".to_owned(), "here:1".to_owned(), stop).await
         })
     };
-    let heard = shuckle.hears(|_| true).await;
-    assert_eq!(heard.block_services.iter().map(|disk| disk.id).collect::<Vec<_>>(), [b.service.0]);
+    let last_report = shuckle.wait_for_report(|_| true).await;
+    assert_eq!(last_report.block_services.iter().map(|disk| disk.id).collect::<Vec<_>>(), [b.service.0]);
     let bytes = contents(1, 100);
     assert_eq!(daemon.write(write(&a, block(1), &bytes)).await, Err(BlockError::DiskLost));
     daemon.write(write(&b, block(1), &bytes)).await.unwrap();
@@ -239,7 +239,7 @@ async fn a_disk_that_the_cluster_refuses_is_not_served_and_the_others_are() {
     // Once the other process that served the disk has exited, the cluster accepts the disk and it is served
     // again.
     shuckle.refused.lock().unwrap().clear();
-    shuckle.hears(|heard| heard.block_services.len() == 2).await;
+    shuckle.wait_for_report(|last_report| last_report.block_services.len() == 2).await;
     for _ in 0..2000 {
         if daemon.write(write(&a, block(1), &bytes)).await.is_ok() {
             stop.cancel();
@@ -253,14 +253,14 @@ async fn a_disk_that_the_cluster_refuses_is_not_served_and_the_others_are() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_disks_that_are_refused_end_the_daemon_after_a_while() {
+async fn daemon_exits_if_all_disks_are_rejected() {
     let folder = tempfile::tempdir().unwrap();
     Secret::create(&folder.path().join("secret")).unwrap();
     open(vec![disk(folder.path().join("0"))]).stop().await;
     let (shuckle, address) = FakeShuckle::start(CLUSTER, Default::default()).await;
     shuckle.refused.lock().unwrap().push(identity(folder.path().join("0")).service.0);
-    let (code, said) = refused(command(folder.path(), &address, &["0"])).await;
-    assert_eq!((code, said.contains("another disk is registered")), (Some(1), true), "{said}");
+    let (code, stderr_text) = refused(command(folder.path(), &address, &["0"])).await;
+    assert_eq!((code, stderr_text.contains("another disk is registered")), (Some(1), true), "{stderr_text}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -270,14 +270,14 @@ async fn a_wrong_secret_is_refused_before_anything_is_formatted() {
     Secret::create(&file).unwrap();
     let (shuckle, address) = FakeShuckle::start(CLUSTER, Default::default()).await;
     *shuckle.expected.lock().unwrap() = vec![1; 32];
-    let (code, said) = refused(command(folder.path(), &address, &["0"])).await;
+    let (code, stderr_text) = refused(command(folder.path(), &address, &["0"])).await;
     let words = format!("the cluster secret in {} is not this cluster's", file.display());
-    assert_eq!((code, said.contains(&words)), (Some(1), true), "{said}");
+    assert_eq!((code, stderr_text.contains(&words)), (Some(1), true), "{stderr_text}");
     assert!(!folder.path().join("0").exists());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_foreign_disk_is_named_and_the_others_are_served() {
+async fn foreign_disk_is_logged_and_other_disks_are_served() {
     let folder = tempfile::tempdir().unwrap();
     Secret::create(&folder.path().join("secret")).unwrap();
     let foreign = Config { cluster: ClusterId([8; 16]), disks: vec![disk(folder.path().join("foreign"))] };
@@ -285,22 +285,29 @@ async fn a_foreign_disk_is_named_and_the_others_are_served() {
     open(vec![disk(folder.path().join("right"))]).stop().await;
     let (shuckle, address) = FakeShuckle::start(CLUSTER, Default::default()).await;
     let mut daemon = Running(command(folder.path(), &address, &["foreign", "right"]).spawn().unwrap());
-    let heard = shuckle.hears(|_| true).await;
+    let last_report = shuckle.wait_for_report(|_| true).await;
     let right = identity(folder.path().join("right")).service.0;
-    assert_eq!(heard.block_services.iter().map(|disk| disk.id).collect::<Vec<_>>(), [right]);
+    assert_eq!(last_report.block_services.iter().map(|disk| disk.id).collect::<Vec<_>>(), [right]);
     daemon.0.kill().unwrap();
-    let mut said = String::new();
+    let mut stderr_text = String::new();
     for log in [
         daemon.0.stdout.take().map(|log| Box::new(log) as Box<dyn std::io::Read>),
         daemon.0.stderr.take().map(|log| Box::new(log) as _),
     ] {
-        std::io::Read::read_to_string(&mut log.unwrap(), &mut said).unwrap();
+        std::io::Read::read_to_string(&mut log.unwrap(), &mut stderr_text).unwrap();
     }
-    let line = said.lines().find(|line| line.contains("another cluster")).unwrap_or_else(|| panic!("{said}"));
+    let line = stderr_text
+        .lines()
+        .find(|line| line.contains("another cluster"))
+        .unwrap_or_else(|| panic!("{stderr_text}"));
     assert!(line.contains("/foreign") && line.contains("ERROR"), "{line}");
     // If the foreign disk is the only disk, the daemon exits.
-    let (code, said) = refused(command(folder.path(), &address, &["foreign"])).await;
-    assert_eq!((code, said.contains("/foreign: it belongs to another cluster")), (Some(1), true), "{said}");
+    let (code, stderr_text) = refused(command(folder.path(), &address, &["foreign"])).await;
+    assert_eq!(
+        (code, stderr_text.contains("/foreign: it belongs to another cluster")),
+        (Some(1), true),
+        "{stderr_text}"
+    );
 }
 
 pub fn command(folder: &Path, shuckle: &str, disks: &[&str]) -> Command {
@@ -358,36 +365,36 @@ async fn the_daemon_formats_serves_survives_kill_and_stops() {
     };
 
     let mut daemon = start();
-    let heard = shuckle.hears(|heard| heard.block_services.len() == 2).await;
+    let last_report = shuckle.wait_for_report(|last_report| last_report.block_services.len() == 2).await;
     assert!(secret.matches(&shuckle.secret.lock().unwrap()));
     assert_eq!(
-        (heard.block_services[0].storage_class, heard.block_services[0].failure_domain.as_str()),
+        (last_report.block_services[0].storage_class, last_report.block_services[0].failure_domain.as_str()),
         (3, "rack")
     );
     let disk = identity(folder.path().join("0"));
-    assert_eq!((heard.block_services[0].id, disk.cluster), (disk.service.0, CLUSTER));
+    assert_eq!((last_report.block_services[0].id, disk.cluster), (disk.service.0, CLUSTER));
     let bytes = contents(1, 3 << 20);
     let written =
-        client(&heard.address).write(tokio_stream::iter(write(&disk, block(1), &bytes))).await.unwrap();
+        client(&last_report.address).write(tokio_stream::iter(write(&disk, block(1), &bytes))).await.unwrap();
     assert!(matches!(written.into_inner().result, Some(pb::write_block_reply::Result::Proof(_))));
 
     // Startup failures: a second daemon on the same disks, a port that is in use, and disks of another
     // cluster.
-    let (code, said) = refused(command(folder.path(), &address, &["0"])).await;
-    assert_eq!((code, said.contains("in use by another process")), (Some(1), true), "{said}");
+    let (code, stderr_text) = refused(command(folder.path(), &address, &["0"])).await;
+    assert_eq!((code, stderr_text.contains("in use by another process")), (Some(1), true), "{stderr_text}");
     let mut taken = command(folder.path(), &address, &["2"]);
-    taken.args(["--listen", &heard.address]);
+    taken.args(["--listen", &last_report.address]);
     // Clap rejects a flag that is given twice.
     assert_eq!(refused(taken).await.0, Some(2));
     let (_, elsewhere) = FakeShuckle::start(ClusterId([8; 16]), Default::default()).await;
-    let (code, said) = refused(command(folder.path(), &elsewhere, &["0", "2"])).await;
-    assert_eq!((code, said.contains("cluster")), (Some(1), true), "{said}");
+    let (code, stderr_text) = refused(command(folder.path(), &elsewhere, &["0", "2"])).await;
+    assert_eq!((code, stderr_text.contains("cluster")), (Some(1), true), "{stderr_text}");
     assert!(!folder.path().join("2").exists());
 
     // Kill the daemon while a block is arriving. The acknowledged block survives, and the incomplete block
     // leaves no trace.
     let half = write(&disk, block(2), &bytes)[..2].to_vec();
-    let mut writer = client(&heard.address);
+    let mut writer = client(&last_report.address);
     let stream = tokio_stream::StreamExt::chain(tokio_stream::iter(half), tokio_stream::pending());
     let writing = tokio::spawn(async move { writer.write(stream).await.map(drop) });
     let found = || {
@@ -406,13 +413,18 @@ async fn the_daemon_formats_serves_survives_kill_and_stops() {
     daemon.0.wait().unwrap();
     assert!(writing.await.unwrap().is_err());
 
-    shuckle.heard.lock().unwrap().take();
+    shuckle.last_report.lock().unwrap().take();
     let daemon = start();
-    let heard = shuckle.hears(|heard| heard.block_services.iter().any(|disk| disk.blocks == 1)).await;
+    let last_report = shuckle
+        .wait_for_report(|last_report| last_report.block_services.iter().any(|disk| disk.blocks == 1))
+        .await;
     assert!(found().iter().all(|found| found.block == block(1) && found.whole), "{:?}", found());
     for (n, there) in [(1, true), (2, false)] {
-        let mut stream =
-            client(&heard.address).fetch(fetch(&disk, block(n), 0, 3 << 20)).await.unwrap().into_inner();
+        let mut stream = client(&last_report.address)
+            .fetch(fetch(&disk, block(n), 0, 3 << 20))
+            .await
+            .unwrap()
+            .into_inner();
         let mut read = Vec::new();
         let error = loop {
             match stream.message().await.unwrap().unwrap().part.unwrap() {
@@ -428,7 +440,7 @@ async fn the_daemon_formats_serves_survives_kill_and_stops() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn formatted_disks_are_served_while_shuckle_is_away() {
+async fn formatted_disks_are_served_while_shuckle_is_offline() {
     let folder = tempfile::tempdir().unwrap();
     Secret::create(&folder.path().join("secret")).unwrap();
     open(vec![disk(folder.path().join("0"))]).stop().await;

@@ -12,7 +12,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_stream::StreamExt;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn blocks_go_in_come_out_and_are_erased() {
+async fn blocks_are_written_read_and_erased() {
     let folder = tempfile::tempdir().unwrap();
     let daemon = Daemon::start(vec![disk(folder.path())]).await;
     let identity = identity(folder.path());
@@ -56,7 +56,7 @@ async fn blocks_go_in_come_out_and_are_erased() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn writes_that_are_not_as_they_should_be_are_refused() {
+async fn invalid_writes_are_rejected() {
     let folder = tempfile::tempdir().unwrap();
     let daemon = Daemon::start(vec![disk(folder.path())]).await;
     let identity = identity(folder.path());
@@ -131,7 +131,7 @@ async fn writes_that_are_not_as_they_should_be_are_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn reads_and_erasures_that_are_not_as_they_should_be_are_refused() {
+async fn invalid_reads_and_erases_are_rejected() {
     let folder = tempfile::tempdir().unwrap();
     let daemon = Daemon::start(vec![disk(folder.path())]).await;
     let identity = identity(folder.path());
@@ -168,7 +168,7 @@ async fn reads_and_erasures_that_are_not_as_they_should_be_are_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn messages_and_bytes_that_are_none_hurt_only_their_sender() {
+async fn oversized_messages_and_garbage_affect_only_their_sender() {
     let folder = tempfile::tempdir().unwrap();
     let daemon = Daemon::start(vec![disk(folder.path())]).await;
     let identity = identity(folder.path());
@@ -199,7 +199,7 @@ async fn messages_and_bytes_that_are_none_hurt_only_their_sender() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_refusal_does_not_wait_for_the_data() {
+async fn rejection_does_not_wait_for_data() {
     let folder = tempfile::tempdir().unwrap();
     let daemon = Daemon::start(vec![disk(folder.path())]).await;
     let identity = identity(folder.path());
@@ -222,7 +222,7 @@ async fn a_refusal_does_not_wait_for_the_data() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_writer_that_goes_away_leaves_nothing() {
+async fn disconnected_writer_leaves_no_partial_block() {
     let folder = tempfile::tempdir().unwrap();
     let daemon = Daemon::start(vec![disk(folder.path())]).await;
     let identity = identity(folder.path());
@@ -257,7 +257,7 @@ async fn a_writer_that_goes_away_leaves_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn many_at_once_do_not_disturb_each_other() {
+async fn concurrent_requests_do_not_interfere() {
     let folder = tempfile::tempdir().unwrap();
     let paths = ["a", "b"].map(|name| folder.path().join(name));
     let daemon = std::sync::Arc::new(Daemon::start(paths.iter().map(disk).collect()).await);

@@ -15,7 +15,7 @@ const BLOCK_BYTES: u32 = 128 << 10;
 
 /// The destination for a request's answer. If it is dropped, the request fails with `EIO`.
 #[derive(Debug)]
-pub(crate) enum Reply {
+pub(crate) enum ChaosReply {
     Empty(fuser::ReplyEmpty),
     Entry(fuser::ReplyEntry),
     Attr(fuser::ReplyAttr),
@@ -31,7 +31,7 @@ pub(crate) enum Reply {
     Xattr(fuser::ReplyXattr, u32),
 }
 
-impl Reply {
+impl ChaosReply {
     pub fn send(self, answer: Result<Answer>) {
         let never = &Duration::ZERO;
         let direct = FopenFlags::FOPEN_DIRECT_IO;
@@ -40,21 +40,23 @@ impl Reply {
             Err(errno) => return self.fail(errno),
         };
         match (self, answer) {
-            (Reply::Empty(reply), Answer::Done) => reply.ok(),
-            (Reply::Entry(reply), Answer::Attributes(file, found)) => {
+            (ChaosReply::Empty(reply), Answer::Done) => reply.ok(),
+            (ChaosReply::Entry(reply), Answer::Attributes(file, found)) => {
                 reply.entry(never, &attr(file, &found), Generation(0));
             }
-            (Reply::Attr(reply), Answer::Attributes(file, found)) => reply.attr(never, &attr(file, &found)),
-            (Reply::Create(reply), Answer::Created(file, found, handle)) => {
+            (ChaosReply::Attr(reply), Answer::Attributes(file, found)) => {
+                reply.attr(never, &attr(file, &found))
+            }
+            (ChaosReply::Create(reply), Answer::Created(file, found, handle)) => {
                 reply.created(never, &attr(file, &found), Generation(0), FileHandle(handle), direct);
             }
-            (Reply::Open(reply), Answer::Opened(handle)) => reply.opened(FileHandle(handle), direct),
-            (Reply::OpenDirectory(reply), Answer::Opened(handle)) => {
+            (ChaosReply::Open(reply), Answer::Opened(handle)) => reply.opened(FileHandle(handle), direct),
+            (ChaosReply::OpenDirectory(reply), Answer::Opened(handle)) => {
                 reply.opened(FileHandle(handle), FopenFlags::empty());
             }
-            (Reply::Data(reply), Answer::Bytes(bytes)) => reply.data(&bytes),
-            (Reply::Write(reply), Answer::Written(size)) => reply.written(size as u32),
-            (Reply::Directory(mut reply), Answer::Names(offset, names)) => {
+            (ChaosReply::Data(reply), Answer::Bytes(bytes)) => reply.data(&bytes),
+            (ChaosReply::Write(reply), Answer::Written(size)) => reply.written(size as u32),
+            (ChaosReply::Directory(mut reply), Answer::Names(offset, names)) => {
                 for ((name, entry), next) in names.iter().zip(offset.saturating_add(1)..) {
                     if reply.add(INodeNo(entry.file.0), next, kind(entry.kind), name) {
                         break;
@@ -62,7 +64,7 @@ impl Reply {
                 }
                 reply.ok();
             }
-            (Reply::StatFs(reply), Answer::Space(space)) => {
+            (ChaosReply::StatFs(reply), Answer::Space(space)) => {
                 let [block, name, fragment] =
                     [space.f_bsize, space.f_namemax, space.f_frsize].map(|size| size as u32);
                 reply.statfs(
@@ -76,8 +78,8 @@ impl Reply {
                     fragment,
                 );
             }
-            (Reply::Lock(reply), Answer::Conflict(None)) => reply.locked(0, 0, UNLOCK, 0),
-            (Reply::Lock(reply), Answer::Conflict(Some(lock))) => {
+            (ChaosReply::Lock(reply), Answer::Conflict(None)) => reply.locked(0, 0, UNLOCK, 0),
+            (ChaosReply::Lock(reply), Answer::Conflict(Some(lock))) => {
                 reply.locked(
                     lock.start,
                     lock.end,
@@ -85,11 +87,13 @@ impl Reply {
                     lock.pid,
                 );
             }
-            (Reply::Xattr(reply, 0), Answer::Bytes(bytes)) => reply.size(bytes.len() as u32),
-            (Reply::Xattr(reply, room), Answer::Bytes(bytes)) if bytes.len() <= room as usize => {
+            (ChaosReply::Xattr(reply, 0), Answer::Bytes(bytes)) => reply.size(bytes.len() as u32),
+            (ChaosReply::Xattr(reply, buffer_size), Answer::Bytes(bytes))
+                if bytes.len() <= buffer_size as usize =>
+            {
                 reply.data(&bytes);
             }
-            (reply @ Reply::Xattr(..), _) => reply.fail(Errno::RANGE),
+            (reply @ ChaosReply::Xattr(..), _) => reply.fail(Errno::RANGE),
             (reply, _) => reply.fail(Errno::IO),
         }
     }
@@ -97,17 +101,17 @@ impl Reply {
     pub fn fail(self, errno: Errno) {
         let errno = fuser::Errno::from_i32(errno.raw_os_error());
         match self {
-            Reply::Empty(reply) => reply.error(errno),
-            Reply::Entry(reply) => reply.error(errno),
-            Reply::Attr(reply) => reply.error(errno),
-            Reply::Create(reply) => reply.error(errno),
-            Reply::Open(reply) | Reply::OpenDirectory(reply) => reply.error(errno),
-            Reply::Data(reply) => reply.error(errno),
-            Reply::Write(reply) => reply.error(errno),
-            Reply::Directory(reply) => reply.error(errno),
-            Reply::StatFs(reply) => reply.error(errno),
-            Reply::Lock(reply) => reply.error(errno),
-            Reply::Xattr(reply, _) => reply.error(errno),
+            ChaosReply::Empty(reply) => reply.error(errno),
+            ChaosReply::Entry(reply) => reply.error(errno),
+            ChaosReply::Attr(reply) => reply.error(errno),
+            ChaosReply::Create(reply) => reply.error(errno),
+            ChaosReply::Open(reply) | ChaosReply::OpenDirectory(reply) => reply.error(errno),
+            ChaosReply::Data(reply) => reply.error(errno),
+            ChaosReply::Write(reply) => reply.error(errno),
+            ChaosReply::Directory(reply) => reply.error(errno),
+            ChaosReply::StatFs(reply) => reply.error(errno),
+            ChaosReply::Lock(reply) => reply.error(errno),
+            ChaosReply::Xattr(reply, _) => reply.error(errno),
         }
     }
 }

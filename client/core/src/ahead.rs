@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sequence_is_read_ahead_more_and_more() {
+    fn read_ahead_window_grows_with_the_sequence() {
         let mut ahead = Ahead::default();
         assert_eq!((read(&mut ahead, 0), read(&mut ahead, 1)), (None, None));
         // The kernel's requests arrive out of order.
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_here_and_there_fetch_what_they_need() {
+    fn scattered_reads_do_not_trigger_read_ahead() {
         let mut ahead = Ahead::default();
         for n in [0, 100, 7000, 20, 500, 100_000] {
             assert_eq!(read(&mut ahead, n), None);
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_here_and_there_in_a_small_file_are_no_sequence() {
+    fn scattered_pages_in_a_small_file_are_not_a_sequence() {
         let mut ahead = Ahead::default();
         for page in (0..1000).map(|n| n * 37 % 256) {
             assert_eq!(ahead.read(page * 4096..(page + 1) * 4096, 1 << 20), None);
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_serves_only_reads_that_follow_each_other_exactly() {
+    fn stream_read_ahead_needs_exactly_adjacent_reads() {
         let mut ahead = Ahead::default();
         let windows = [0..10, 10..20, 20..30, 30..30 + AHEAD_MIN].map(|range| ahead.read_in_order(range));
         assert_eq!(windows, [None, None, Some(AHEAD_MIN), Some(4 * AHEAD_MIN)]);
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn sequences_in_one_file_share_its_memory_and_widen_only_when_they_wait() {
+    fn sequences_share_the_window_and_widen_only_when_waiting() {
         let mut sequences = Sequences::default();
         let read = |sequences: &mut Sequences, at: u64, most| {
             sequences
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_fetched_behind_the_end() {
+    fn read_ahead_stops_at_end_of_file() {
         let mut ahead = Ahead::default();
         let size = 9 * REQUEST;
         for n in 0..8 {

@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn a_way_ends_at_the_root_or_at_a_directory_that_is_gone() {
+    fn chain_ends_at_root_or_deleted_directory() {
         let mut ways = chain(Some(InodeId::ROOT), &[]);
         assert!((1..=LENGTH).all(|n| ways.end(InodeId(n)) == End::Root));
         assert_eq!((ways.end(InodeId::ROOT), ways.known() as u64), (End::Root, LENGTH));
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_below_a_lost_directory_is_lost() {
+    fn descendants_of_a_lost_directory_are_lost() {
         let mut ways = chain(Some(InodeId::ROOT), &[LENGTH / 2]);
         let lost = |n| if n < LENGTH / 2 { End::Root } else { End::Nowhere };
         assert!((1..=LENGTH).all(|n| ways.end(InodeId(n)) == lost(n)));

@@ -57,7 +57,7 @@ impl SpanFile {
 
 /// The ranges of a [`SpanFile`] that a small read needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Pages {
+pub struct PageRanges {
     pub bytes: Range<u32>,
     /// The range that holds the checksums of all pages in the cells being read.
     pub sums: Range<u32>,
@@ -114,18 +114,18 @@ impl Cells {
     }
 
     /// Returns the pages to read for a range inside these cells, or `None` if the cells should be read whole.
-    pub fn pages(&self, range: &Range<u32>) -> Option<Pages> {
+    pub fn pages(&self, range: &Range<u32>) -> Option<PageRanges> {
         let end = range.end.min(self.range.end).next_multiple_of(PAGE_BYTES).min(self.range.end);
         let bytes = range.start / PAGE_BYTES * PAGE_BYTES..end;
         let has_sums = self.file().has_sums() && self.cell_size.is_multiple_of(PAGE_BYTES);
         let is_small = bytes.len() <= self.range.len() / 2;
-        (has_sums && is_small).then(|| Pages { bytes, sums: self.file().sums_of(self.range.clone()) })
+        (has_sums && is_small).then(|| PageRanges { bytes, sums: self.file().sums_of(self.range.clone()) })
     }
 
     /// Returns whether `bytes` are the pages that were written (CA-1). The stored checksums are not trusted
     /// either: they only stand in for the other pages, and the combination must match the CRCs in the
     /// metadata.
-    pub fn have_pages(&self, pages: &Pages, bytes: &[u8], sums: &[u8]) -> bool {
+    pub fn have_pages(&self, pages: &PageRanges, bytes: &[u8], sums: &[u8]) -> bool {
         if bytes.len() != pages.bytes.len() || sums.len() != pages.sums.len() {
             return false;
         }
@@ -236,7 +236,7 @@ mod tests {
     proptest! {
         /// Checks CA-1.
         #[test]
-        fn only_what_was_written_is_a_hit(
+        fn only_intact_bytes_are_a_hit(
             size in 1..60_000_u32, data in 1..5_u32, start: u32, length in 1..20_000_u32, flipped: usize,
         ) {
             let all: Vec<u8> = (0..size).map(|n| (n.wrapping_mul(2_654_435_761) >> 13) as u8 | 1).collect();
@@ -251,7 +251,7 @@ mod tests {
         }
 
         #[test]
-        fn the_oldest_go_and_no_more_than_needed(
+        fn eviction_takes_oldest_files_and_no_more_than_needed(
             files in prop::collection::vec((0..10_000_000_u64, 1..1000_u64), 1..300), limit in 0..100_000_u64,
         ) {
             let mut ages = Ages::default();
@@ -271,7 +271,7 @@ mod tests {
 
     /// Checks CA-1.
     #[test]
-    fn a_small_read_needs_only_its_pages_and_believes_no_sum() {
+    fn small_read_needs_only_its_pages_and_verifies_checksums() {
         const SIZE: u32 = 600_001;
         const CELL: u32 = 64 << 10;
         let mut file: Vec<u8> = (0..SIZE).map(|n| (n.wrapping_mul(2_654_435_761) >> 13) as u8).collect();

@@ -176,7 +176,7 @@ mod tests {
         /// Checks CL-2 for one stripe: any `data` cells determine the others.
         #[test]
         #[ignore = "in the full suite"]
-        fn any_cells_give_the_others(data in 1..=16usize, parity in 1..=16usize, length in 1..40_000usize,
+        fn any_data_cells_rebuild_the_others(data in 1..=16usize, parity in 1..=16usize, length in 1..40_000usize,
                                      seed in any::<u64>()) {
             let mut state = seed | 1;
             let mut random = || { state ^= state << 13; state ^= state >> 7; state ^= state << 17; state };

@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn zeros() {
+    fn crc_of_zeros_matches_direct_computation() {
         for length in [0usize, 1, 2, 3, 10, 255, 4096, 100_001] {
             assert_eq!(Crc::of_zeros(length as u64), Crc::of(&vec![0; length]));
         }

@@ -59,14 +59,14 @@ impl Share {
 
 /// One cell of the table, which holds sums over its edges, each weighted by how often it was added.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-struct Cell {
+struct EdgeSums {
     count: i64,
     parents: i128,
     children: i128,
     checks: u64,
 }
 
-impl Cell {
+impl EdgeSums {
     /// Returns the cell's edge, if the cell contains exactly one distinct edge.
     fn only(&self) -> Option<Difference> {
         if self.count == 0 {
@@ -85,12 +85,12 @@ impl Cell {
 #[derive(Debug)]
 pub struct Edges {
     share: Share,
-    cells: Vec<Cell>,
+    cells: Vec<EdgeSums>,
 }
 
 impl Edges {
     pub fn new(share: Share) -> Edges {
-        Edges { share, cells: vec![Cell::default(); 3 * THIRD] }
+        Edges { share, cells: vec![EdgeSums::default(); 3 * THIRD] }
     }
 
     /// Records that the directory `child` names `parent` as its owner.
@@ -140,7 +140,7 @@ impl Edges {
             waiting.extend(places(hash(parent, child)));
             found.push(difference);
         }
-        self.cells.iter().all(|cell| *cell == Cell::default()).then_some(found)
+        self.cells.iter().all(|cell| *cell == EdgeSums::default()).then_some(found)
     }
 }
 
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_one_side_says_is_left_however_many_edges_there_are() {
+    fn only_unmatched_edges_remain_among_a_million() {
         let mut edges = Edges::new(Share::ALL);
         for n in 1..1_000_000 {
             edges.owned(parent(n), directory(n));

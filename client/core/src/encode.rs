@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn zeros_are_seen() {
+    fn is_zero_detects_nonzero_bytes() {
         assert!(is_zero(&[]) && is_zero(&[0; 5000]));
         let mut bytes = vec![0; 5000];
         bytes[4999] = 1;
@@ -210,7 +210,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(48))]
         #[test]
-        fn blocks_are_what_the_format_says(size in 1..200_000usize, data in 1..=6u32, parity in 0..=3u32,
+        fn encoded_blocks_match_the_format(size in 1..200_000usize, data in 1..=6u32, parity in 0..=3u32,
                                            cell in 0..40_000u32, dirty in any::<bool>()) {
             let layout = Layout::choose(size as u32, data, parity, cell).unwrap();
             let plain = bytes(size);

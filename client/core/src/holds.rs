@@ -41,8 +41,8 @@ use self::bypass::Expectation;
 use self::choice::Activity;
 use self::holder::Holder;
 pub use self::jobs::{Done, Job, JobId, Patience, Unstored, Work};
-use self::name_cache::Name;
-use self::scope::Scope;
+use self::name_cache::CachedName;
+use self::scope::WriteScope;
 pub use self::scope::changed_by;
 
 // The names of 0.3.0.
@@ -345,7 +345,7 @@ impl Holds {
             Op::Rename(pb::Rename { directory, new_name, .. })
             | Op::LocalMove(pb::LocalMove { new_directory: directory, new_name, .. }) => {
                 let holder = self.holders.get_mut(&shard);
-                holder.is_none_or(|holder| holder.known.name(*directory, new_name) != Name::Absent)
+                holder.is_none_or(|holder| holder.known.name(*directory, new_name) != CachedName::Absent)
             }
             _ => false,
         }
@@ -397,8 +397,8 @@ impl Holds {
         let mut waits_for_all = false;
         for op in ops {
             let scope = scope::of(op);
-            waits_for_all |=
-                matches!(scope, Scope::Handover | Scope::Unknown) || self.follows_other_queues(shard, op);
+            waits_for_all |= matches!(scope, WriteScope::Handover | WriteScope::Unknown)
+                || self.follows_other_queues(shard, op);
             if let Some(holder) = self.holders.get_mut(&shard) {
                 after = after.max(holder.make_way(&scope, now, &mut self.shared));
             }

@@ -14,7 +14,7 @@ use eggs_proto::{InodeId, ShardId};
 pub const KEEP_AFTER: Duration = Duration::from_secs(EDEN_DEADLINE.as_secs() / 4);
 /// Retry delay after an unanswered request. It is long enough for a leader election or a short partition to
 /// end.
-const AGAIN_AFTER: Duration = Duration::from_secs(20);
+const RETRY_AFTER: Duration = Duration::from_secs(20);
 /// Files that become due within this time are extended together with the files that are due now, so that a
 /// client that writes many files rarely wakes up.
 const SOON: Duration = Duration::from_secs(60);
@@ -28,12 +28,12 @@ pub type Batch = (ShardId, Vec<(InodeId, u64)>);
 /// Keep-alive schedule for the files that are being written. All times are from a monotonic clock.
 #[derive(Debug, Default)]
 pub struct Keeper {
-    files: BTreeMap<InodeId, Writing>,
+    files: BTreeMap<InodeId, KeptAliveFile>,
     ended: bool,
 }
 
 #[derive(Debug)]
-struct Writing {
+struct KeptAliveFile {
     cookie: u64,
     due: Duration,
     /// Whether another process may continue the file, in which case this client does not abandon it on
@@ -46,7 +46,7 @@ impl Keeper {
     /// be written; see [`Keeper::end`].
     pub fn begin(&mut self, file: InodeId, cookie: u64, asked: Duration) -> bool {
         if !self.ended {
-            self.files.insert(file, Writing { cookie, due: asked + KEEP_AFTER, left: false });
+            self.files.insert(file, KeptAliveFile { cookie, due: asked + KEEP_AFTER, left: false });
         }
         !self.ended
     }
@@ -85,7 +85,7 @@ impl Keeper {
             return batches;
         }
         for (&file, writing) in self.files.iter_mut().filter(|(_, writing)| writing.due <= now + SOON) {
-            writing.due = now + AGAIN_AFTER;
+            writing.due = now + RETRY_AFTER;
             add(&mut batches, file, writing.cookie);
         }
         batches
@@ -130,7 +130,7 @@ mod tests {
     /// Simulates, in virtual time, a writer that is idle for a week on a network that drops requests for half
     /// an hour at a time.
     #[test]
-    fn a_silent_writer_is_never_silent_for_as_long_as_its_deadline() {
+    fn idle_writer_never_misses_its_deadline() {
         let mut keeper = Keeper::default();
         let mut now = MINUTE;
         let mut heard = MINUTE;
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn files_of_a_shard_are_kept_together_and_those_that_change_are_not_asked_for() {
+    fn keepalives_are_batched_by_shard_and_skip_changed_files() {
         let mut keeper = Keeper::default();
         for counter in 1..=FILES_MAX as u64 + 2 {
             keeper.begin(file(1, counter), counter, Duration::ZERO);
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn at_the_end_all_are_given_up_and_none_begins() {
+    fn end_abandons_files_and_rejects_new_ones() {
         let mut keeper = Keeper::default();
         keeper.begin(file(1, 5), 6, MINUTE);
         keeper.begin(file(1, 6), 7, MINUTE);

@@ -35,14 +35,14 @@ pub enum End {
 
 /// A completed call.
 #[derive(Debug, Clone, Copy)]
-pub struct Call {
+pub struct CompletedCall {
     pub bytes: u32,
     pub began: Duration,
     pub ended: Duration,
     pub end: End,
 }
 
-impl Call {
+impl CompletedCall {
     fn took(self) -> Duration {
         self.ended.saturating_sub(self.began)
     }
@@ -55,14 +55,14 @@ impl Call {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Verdict {
+enum CallTimeliness {
     Punctual,
     Late,
 }
 
 #[derive(Debug)]
-struct Host {
-    last: Call,
+struct HostTimings {
+    last: CompletedCall,
     /// Total duration of the host's late calls, minus the duration of its on-time calls.
     lost: Duration,
     /// End time of the host's last late call. `punctual_until` is the end time of its last on-time call.
@@ -72,7 +72,7 @@ struct Host {
 
 /// Returns the part of the call's duration that lies after `until`, and advances `until` to the end of the
 /// call. Overlapping calls are therefore counted only once.
-fn count(call: Call, until: &mut Duration) -> Duration {
+fn count(call: CompletedCall, until: &mut Duration) -> Duration {
     let began = std::mem::replace(until, call.ended).max(call.began);
     call.ended.saturating_sub(began).min(COUNTED_MAX)
 }
@@ -80,28 +80,28 @@ fn count(call: Call, until: &mut Duration) -> Duration {
 /// Detects stragglers among the hosts of one storage class, keyed by address. Classes are kept apart because
 /// hard disks would always be late compared with flash.
 #[derive(Debug, Default)]
-pub struct Laggards {
-    hosts: BTreeMap<Arc<str>, Host>,
+pub struct SlowHostDetector {
+    hosts: BTreeMap<Arc<str>, HostTimings>,
 }
 
-impl Laggards {
+impl SlowHostDetector {
     /// Records a call. Returns whether it shows that its host is slow.
-    pub fn record(&mut self, address: &Arc<str>, call: Call) -> bool {
+    pub fn record(&mut self, address: &Arc<str>, call: CompletedCall) -> bool {
         self.hosts.retain(|_, host| call.ended < host.last.ended + REMEMBERED_FOR);
         let verdict = self.judge(address, call);
         let zero = Duration::ZERO;
-        let new = Host { last: call, lost: zero, late_until: zero, punctual_until: zero };
+        let new = HostTimings { last: call, lost: zero, late_until: zero, punctual_until: zero };
         let host = self.hosts.entry(Arc::clone(address)).or_insert(new);
         host.last = call;
         match verdict {
-            Some(Verdict::Late) => host.lost += count(call, &mut host.late_until),
-            Some(Verdict::Punctual) => {
+            Some(CallTimeliness::Late) => host.lost += count(call, &mut host.late_until),
+            Some(CallTimeliness::Punctual) => {
                 host.lost = host.lost.saturating_sub(count(call, &mut host.punctual_until));
             }
             None => {}
         }
         let is_slow =
-            verdict == Some(Verdict::Late) && (host.lost >= SLOW_AFTER || call.end == End::TimedOut);
+            verdict == Some(CallTimeliness::Late) && (host.lost >= SLOW_AFTER || call.end == End::TimedOut);
         if is_slow {
             // Keep half of the lost time, so that the host is detected sooner next time, but not because of
             // one short stall.
@@ -112,17 +112,17 @@ impl Laggards {
 
     /// Classifies a call as on time or late. Returns `None` if too few other hosts had a comparable call at
     /// that time.
-    fn judge(&self, address: &Arc<str>, call: Call) -> Option<Verdict> {
+    fn judge(&self, address: &Arc<str>, call: CompletedCall) -> Option<CallTimeliness> {
         if call.took() < LATE_AFTER {
-            return Some(Verdict::Punctual);
+            return Some(CallTimeliness::Punctual);
         }
         let factor = if call.end == End::TimedOut { TIMED_OUT_FACTOR } else { LATE_FACTOR };
         let others = self.hosts.iter().filter(|(other, _)| *other != address).map(|(_, other)| other.last);
         let others = others.filter(|other| other.began + TOGETHER >= call.began);
-        let (quick, slow): (Vec<Call>, Vec<Call>) =
+        let (quick, slow): (Vec<CompletedCall>, Vec<CompletedCall>) =
             others.partition(|other| other.seconds_for(call.bytes) * factor <= call.took().as_secs_f64());
         let is_late = quick.len() >= OTHERS_MIN && quick.len() > slow.len();
-        let verdict = if is_late { Verdict::Late } else { Verdict::Punctual };
+        let verdict = if is_late { CallTimeliness::Late } else { CallTimeliness::Punctual };
         (quick.len() + slow.len() >= OTHERS_MIN).then_some(verdict)
     }
 }
@@ -131,15 +131,15 @@ impl Laggards {
 mod tests {
     use super::*;
 
-    fn call(began_ms: u64, ended_ms: u64) -> Call {
+    fn call(began_ms: u64, ended_ms: u64) -> CompletedCall {
         let [began, ended] = [began_ms, ended_ms].map(Duration::from_millis);
-        Call { bytes: 1000, began, ended, end: End::Answered }
+        CompletedCall { bytes: 1000, began, ended, end: End::Answered }
     }
 
     /// Records `calls`, each given as host, start and end in tenths of a second. Returns whether the last
     /// call shows its host to be slow.
     fn is_slow(calls: &[(&str, u64, u64)]) -> bool {
-        let mut laggards = Laggards::default();
+        let mut laggards = SlowHostDetector::default();
         let verdicts = calls
             .iter()
             .map(|&(host, began, ended)| laggards.record(&host.into(), call(100 * began, 100 * ended)));
@@ -150,11 +150,14 @@ mod tests {
     /// to a third host cycle through `took_ms`. Returns the index of the file after which the third host is
     /// detected as slow.
     fn slow_after(took_ms: &[u64], others_bytes: u32) -> Option<usize> {
-        let mut laggards = Laggards::default();
+        let mut laggards = SlowHostDetector::default();
         let mut now = 0;
         took_ms.iter().cycle().take(10_000).position(|took| {
             for host in ["a", "b"] {
-                assert!(!laggards.record(&host.into(), Call { bytes: others_bytes, ..call(now, now + 5) }));
+                assert!(
+                    !laggards
+                        .record(&host.into(), CompletedCall { bytes: others_bytes, ..call(now, now + 5) })
+                );
             }
             now += took;
             laggards.record(&"c".into(), call(now - took, now))
@@ -162,19 +165,20 @@ mod tests {
     }
 
     #[test]
-    fn one_timeout_is_enough_unless_the_others_take_long_too() {
+    fn one_timeout_marks_host_slow_unless_others_are_slow_too() {
         for (others_take, expected) in [(4000, true), (6000, false)] {
-            let mut laggards = Laggards::default();
+            let mut laggards = SlowHostDetector::default();
             for host in ["a", "b"] {
                 laggards.record(&host.into(), call(0, others_take));
             }
-            let is_slow = laggards.record(&"c".into(), Call { end: End::TimedOut, ..call(0, 10_000) });
+            let is_slow =
+                laggards.record(&"c".into(), CompletedCall { end: End::TimedOut, ..call(0, 10_000) });
             assert_eq!(is_slow, expected, "{others_take} ms");
         }
     }
 
     #[test]
-    fn one_long_call_makes_no_host_slow() {
+    fn one_long_call_does_not_mark_host_slow() {
         let once = [("a", 0, 2), ("b", 0, 3), ("c", 0, 30)];
         assert!(!is_slow(&once));
         for (what, then, expected) in [
@@ -191,8 +195,8 @@ mod tests {
     }
 
     #[test]
-    fn a_few_punctual_calls_among_many_late_ones_hide_nothing() {
-        let mut laggards = Laggards::default();
+    fn few_on_time_calls_do_not_hide_a_slow_host() {
+        let mut laggards = SlowHostDetector::default();
         let is_found = (0..64).any(|number| {
             let began = 100 * number;
             let took = if number % 8 == 0 { 500 } else { 5 };
@@ -205,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_serial_writer_leaves_a_host_that_takes_most_of_its_time() {
+    fn serial_writer_detects_host_that_dominates_its_time() {
         let rare_stalls = [&[5; 99][..], &[400]].concat();
         for (what, took_ms, others_bytes, expected) in [
             ("a slow link", &[100][..], 1000, Some(19)),

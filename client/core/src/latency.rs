@@ -83,8 +83,8 @@ impl Samples {
 }
 
 #[derive(Debug, Clone, Default)]
-struct Service {
-    sizes: [Samples; SIZES],
+struct ServiceLatency {
+    size_class_boundaries: [Samples; SIZES],
     strikes: u32,
     slow_for: Duration,
     /// Time on the driver's clock until which the service is avoided.
@@ -95,7 +95,7 @@ struct Service {
 /// driver chooses.
 #[derive(Debug, Clone)]
 pub struct Latencies {
-    services: BTreeMap<u64, Service>,
+    services: BTreeMap<u64, ServiceLatency>,
     /// For each size class, the median of the services' percentiles.
     median: [Option<u32>; SIZES],
     /// The accumulated hedge budget, in fetches.
@@ -123,7 +123,7 @@ fn floor(bytes: u32) -> Duration {
 }
 
 impl Latencies {
-    fn service(&mut self, service: BlockServiceId) -> Option<&mut Service> {
+    fn service(&mut self, service: BlockServiceId) -> Option<&mut ServiceLatency> {
         if self.services.len() >= SERVICES_MAX && !self.services.contains_key(&service.0) {
             return None;
         }
@@ -139,8 +139,9 @@ impl Latencies {
         if others.is_none_or(|others| took <= others) {
             (service.strikes, service.slow_for, service.slow_until) = (0, Duration::ZERO, Duration::ZERO);
         }
-        if service.sizes[size].add(took) {
-            let known = self.services.values().filter_map(|service| service.sizes[size].percentile);
+        if service.size_class_boundaries[size].add(took) {
+            let known =
+                self.services.values().filter_map(|service| service.size_class_boundaries[size].percentile);
             let mut known: Vec<u32> = known.collect();
             let middle = known.len() / 2;
             self.median[size] = Some(*known.select_nth_unstable(middle).1);
@@ -172,7 +173,10 @@ impl Latencies {
 
     /// Returns how long a fetch may take before it is late, limited to `cap`.
     pub fn hedge_after(&self, service: BlockServiceId, bytes: u32, cap: Duration) -> Duration {
-        let own = self.services.get(&service.0).and_then(|known| known.sizes[size_of(bytes)].percentile);
+        let own = self
+            .services
+            .get(&service.0)
+            .and_then(|known| known.size_class_boundaries[size_of(bytes)].percentile);
         let own = own.map(|micros| Duration::from_micros(micros.into()));
         let usual = match (own, self.others(bytes)) {
             (Some(own), Some(others)) => own.min(others),
@@ -213,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_known_is_a_guess_between_the_bounds() {
+    fn hedge_delay_without_samples_uses_capped_default() {
         let latencies = Latencies::default();
         assert_eq!(latencies.hedge_after(BlockServiceId(1), 4096, CAP), HEDGE_FIRST);
         assert_eq!(latencies.hedge_after(BlockServiceId(1), 4096, ms(1)), ms(1));
@@ -221,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_is_late_by_its_percentile_and_never_below_the_floor() {
+    fn hedge_delay_follows_percentile_but_not_below_floor() {
         let mut latencies = fleet(ms(8), ms(8));
         assert_eq!(latencies.hedge_after(BlockServiceId(2), CELL, CAP), ms(8));
         for _ in 0..2 * SAMPLES {
@@ -233,13 +237,13 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_service_is_measured_by_the_others() {
+    fn slow_service_is_compared_with_the_others() {
         let latencies = fleet(ms(4), ms(100));
         assert_eq!(latencies.hedge_after(BlockServiceId(1), CELL, CAP), ms(8));
     }
 
     #[test]
-    fn who_is_late_twice_in_a_row_is_avoided_for_a_while_and_longer_each_time() {
+    fn repeatedly_late_service_is_avoided_with_backoff() {
         let mut latencies = fleet(ms(4), ms(4));
         let one = BlockServiceId(1);
         let now = ms(10_000);
@@ -275,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn hedges_are_a_share_of_the_fetches() {
+    fn hedges_are_limited_to_a_fraction_of_fetches() {
         let mut latencies = Latencies::default();
         let mut hedges = 0;
         for _ in 0..10_000 {
@@ -286,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes() {
+    fn size_class_boundaries() {
         assert_eq!([1, 65_536, 65_537, 262_144, 1 << 20, u32::MAX].map(size_of), [0, 0, 1, 1, 2, 3]);
     }
 }

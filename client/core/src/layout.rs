@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn the_defaults_lay_out_as_they_should() {
+    fn default_policies_give_expected_layouts() {
         let rules = Rules::new(&Policies::default()).unwrap();
         assert_eq!((rules.span_bytes_max(), rules.inline_bytes_max()), (64 << 20, 4096));
         for (size, expected) in [
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn a_span_in_a_bucket_is_one_block_but_disks_of_that_class_keep_their_parity() {
+    fn cloud_class_uses_one_block_in_buckets_but_parity_on_disks() {
         let rules = vec![BlockRule { max_size: BLOCK_BYTES_MAX, storage_class: CLASS_CLOUD.into() }];
         let block = Some(eggs_proto::pb::BlockPolicy { rules });
         let rules = Rules::new(&Policies { block, ..Policies::default() }).unwrap();
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn hostile_layouts_are_refused() {
+    fn invalid_layouts_are_rejected() {
         for (data, parity, stripes, cell, size) in [
             (0, 2, 1, 4096, 1),
             (17, 0, 1, 4096, 1),
@@ -347,7 +347,7 @@ mod tests {
         }
 
         #[test]
-        fn every_size_has_a_storage(size in 1..=(10u32 << 20), cell in 4096..=(16u32 << 20)) {
+        fn every_span_size_can_be_stored(size in 1..=(10u32 << 20), cell in 4096..=(16u32 << 20)) {
             let stripe = Some(StripePolicy { cell_size: cell });
             let rules = Rules::new(&Policies { stripe, ..Policies::default() }).unwrap();
             prop_assert!(rules.storage(size).is_ok());

@@ -58,7 +58,7 @@ impl Question {
 }
 
 #[derive(Debug, Default)]
-struct Entry {
+struct CachedReply {
     /// The reply as an encoded [`pb::ShardReply`], so that it does not keep a network buffer alive.
     answer: Option<Vec<u8>>,
     /// Number of the earliest read whose reply is accepted. The reply to an earlier read may predate a
@@ -69,7 +69,7 @@ struct Entry {
 #[derive(Debug, Default)]
 pub struct Answers {
     /// The two generations of entries, newer first.
-    generations: [BTreeMap<Question, Entry>; 2],
+    generations: [BTreeMap<Question, CachedReply>; 2],
     bytes: usize,
     reads: u64,
     /// Inodes whose attributes or anchored contents have changed, each with the number of the last read
@@ -86,8 +86,9 @@ impl Answers {
                 self.generations.swap(0, 1);
                 (self.generations[0], self.bytes) = (BTreeMap::new(), 0);
             }
-            let entry =
-                self.generations[1].remove(question).unwrap_or(Entry { answer: None, since: self.reads });
+            let entry = self.generations[1]
+                .remove(question)
+                .unwrap_or(CachedReply { answer: None, since: self.reads });
             self.bytes += ENTRY_BYTES + question.request.len() + entry.answer.as_ref().map_or(0, Vec::len);
             self.generations[0].insert(question.clone(), entry);
         }
@@ -100,7 +101,7 @@ impl Answers {
                 pb::ShardReply { header: None, result: Some(answer), tickets: Vec::new(), shared: None }
                     .encode_to_vec();
             self.bytes = self.bytes + answer.len() - entry.answer.as_ref().map_or(0, Vec::len);
-            *entry = Entry { answer: Some(answer), since: read };
+            *entry = CachedReply { answer: Some(answer), since: read };
         }
     }
 
@@ -158,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_that_a_change_has_overtaken_is_not_kept() {
+    fn reply_overtaken_by_a_change_is_not_cached() {
         let (mut answers, [a, b]) = (Answers::default(), ["a", "b"].map(look_up));
         let [early, other] = [&a, &b].map(|question| answers.asked(question));
         answers.forget(InodeId(7), &Bytes::from("a"));
@@ -176,7 +177,7 @@ mod tests {
 
     #[test]
     #[ignore = "in the full suite"]
-    fn what_is_asked_again_stays_and_the_rest_goes() {
+    fn repeated_reads_stay_cached_and_others_are_evicted() {
         let mut answers = Answers::default();
         for n in 0..3 * GENERATION_BYTES / ENTRY_BYTES {
             let question = look_up(&(if n % 10_000 == 0 { 0 } else { n }).to_string());

@@ -18,7 +18,7 @@ const TURNS: u64 = 2;
 
 /// Progress of a running or completed transfer of a block, or of a range of a block.
 #[derive(Debug, Clone, Copy)]
-pub struct Transfer {
+pub struct TransferProgress {
     pub length: u64,
     pub done: u64,
     pub took: Duration,
@@ -26,17 +26,17 @@ pub struct Transfer {
     pub host_bytes: u64,
 }
 
-impl Transfer {
+impl TransferProgress {
     fn rate(&self) -> f64 {
         self.host_bytes.max(self.done) as f64 / self.took.as_secs_f64().max(1e-6)
     }
 
     /// Returns whether it would be faster to start over on a host as fast as the hosts of `others`.
-    pub fn is_far_behind(&self, others: &[Transfer]) -> bool {
+    pub fn is_far_behind(&self, others: &[TransferProgress]) -> bool {
         if self.took < COMPARED_AFTER || others.is_empty() {
             return false;
         }
-        let mut rates = others.iter().map(Transfer::rate).collect::<Vec<_>>();
+        let mut rates = others.iter().map(TransferProgress::rate).collect::<Vec<_>>();
         rates.sort_unstable_by(f64::total_cmp);
         let usual = rates[(rates.len() - 1) / 2];
         self.length.saturating_sub(self.done) as f64 * usual
@@ -71,8 +71,8 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     #[test]
-    fn only_a_block_that_is_worth_a_new_beginning_is_far_behind() {
-        let after = |took, done, host_bytes| Transfer { length: 1000, done, took, host_bytes };
+    fn block_is_far_behind_only_if_restarting_is_faster() {
+        let after = |took, done, host_bytes| TransferProgress { length: 1000, done, took, host_bytes };
         let others = [90, 100, 1000].map(|bytes| after(SECOND, bytes, bytes));
         for (what, transfer, expected) in [
             ("as slow as the others", after(SECOND, 80, 80), false),
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_link_explains_a_wait_until_the_fetch_is_passed_over() {
+    fn saturated_link_explains_wait_until_fetch_is_skipped() {
         let full =
             Wait { lasts: 9 * SECOND, host_bytes: 50, host_quiet_for: Duration::ZERO, asked_bytes: 100 };
         assert_eq!(full.stalled_for(), Duration::ZERO);

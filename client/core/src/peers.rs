@@ -73,7 +73,7 @@ pub enum Source {
 
 /// The bytes in flight from one source, and its throughput while it was busy.
 #[derive(Debug, Clone, Copy, Default)]
-struct Lane {
+struct SourceThroughput {
     in_flight: u64,
     at: Duration,
     bytes: f64,
@@ -83,7 +83,7 @@ struct Lane {
 /// A client's statistics about its peers and the origins.
 #[derive(Debug, Clone, Default)]
 pub struct Sources {
-    lanes: BTreeMap<Source, Lane>,
+    throughputs: BTreeMap<Source, SourceThroughput>,
     hits: u32,
     /// Addresses of the peers that are avoided, each with the time at which that ends.
     avoided: BTreeMap<String, Duration>,
@@ -91,26 +91,26 @@ pub struct Sources {
 }
 
 impl Sources {
-    fn lane(&mut self, source: Source, now: Duration) -> &mut Lane {
-        let lane = self.lanes.entry(source).or_default();
-        if lane.in_flight > 0 {
-            lane.seconds += now.saturating_sub(lane.at).as_secs_f64();
+    fn throughput(&mut self, source: Source, now: Duration) -> &mut SourceThroughput {
+        let throughput = self.throughputs.entry(source).or_default();
+        if throughput.in_flight > 0 {
+            throughput.seconds += now.saturating_sub(throughput.at).as_secs_f64();
         }
-        if lane.seconds > MEASURED_SECONDS {
-            (lane.bytes, lane.seconds) = (lane.bytes / 2.0, lane.seconds / 2.0);
+        if throughput.seconds > MEASURED_SECONDS {
+            (throughput.bytes, throughput.seconds) = (throughput.bytes / 2.0, throughput.seconds / 2.0);
         }
-        lane.at = now;
-        lane
+        throughput.at = now;
+        throughput
     }
 
     pub fn begin(&mut self, source: Source, bytes: u64, now: Duration) {
-        self.lane(source, now).in_flight += bytes;
+        self.throughput(source, now).in_flight += bytes;
     }
 
     pub fn end(&mut self, source: Source, bytes: u64, has_come: bool, now: Duration) {
-        let lane = self.lane(source, now);
-        lane.in_flight = lane.in_flight.saturating_sub(bytes);
-        lane.bytes += if has_come { bytes as f64 } else { 0.0 };
+        let throughput = self.throughput(source, now);
+        throughput.in_flight = throughput.in_flight.saturating_sub(bytes);
+        throughput.bytes += if has_come { bytes as f64 } else { 0.0 };
     }
 
     /// Records a reply from a home. A cache miss resets the measured rate, because a home that had to fetch
@@ -118,8 +118,8 @@ impl Sources {
     pub fn answered(&mut self, was_hit: bool, now: Duration) {
         self.hits = if was_hit { self.hits.saturating_add(1) } else { 0 };
         if !was_hit {
-            let lane = self.lane(Source::Peers, now);
-            (lane.bytes, lane.seconds) = (0.0, 0.0);
+            let throughput = self.throughput(Source::Peers, now);
+            (throughput.bytes, throughput.seconds) = (0.0, 0.0);
         }
     }
 
@@ -147,9 +147,10 @@ impl Sources {
     /// Estimates how long `source` would take to deliver `bytes` more bytes. `guess` is the initial rate
     /// estimate in bytes per second.
     fn wait(&self, source: Source, bytes: u64, guess: u64) -> Duration {
-        let lane = self.lanes.get(&source).copied().unwrap_or_default();
-        let rate = (lane.bytes + guess.max(1) as f64 * GUESS_SECONDS) / (lane.seconds + GUESS_SECONDS);
-        Duration::try_from_secs_f64((lane.in_flight + bytes) as f64 / rate).unwrap_or(Duration::MAX)
+        let throughput = self.throughputs.get(&source).copied().unwrap_or_default();
+        let rate =
+            (throughput.bytes + guess.max(1) as f64 * GUESS_SECONDS) / (throughput.seconds + GUESS_SECONDS);
+        Duration::try_from_secs_f64((throughput.in_flight + bytes) as f64 / rate).unwrap_or(Duration::MAX)
     }
 
     /// Returns whether the origin should deliver these bytes while the peers deliver others.
@@ -180,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn homes_follow_sizes_and_stay_when_another_cache_goes() {
+    fn homes_are_weighted_by_size_and_stable_when_a_cache_leaves() {
         let cache = |(n, gib): (usize, u64)| pb::PeerCache {
             address: format!("h{n}:1"),
             capacity_bytes: gib << 30,
@@ -219,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn the_origin_helps_only_slow_peers_that_have_the_pieces() {
+    fn origin_is_used_only_when_peers_are_slow_despite_cache_hits() {
         let fast = Duration::from_millis(10);
         let slow = Duration::from_millis(100);
         assert!(!after(fast, true).is_origin_sooner(2, PIECE, GUESS));

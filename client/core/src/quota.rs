@@ -88,7 +88,7 @@ pub struct Headroom {
 }
 
 #[derive(Debug, Default)]
-struct Account {
+struct QuotaAccount {
     quota: pb::Quota,
     /// Estimated usage, excluding `pending`.
     used: Amount,
@@ -105,14 +105,14 @@ struct Account {
 /// One client's estimates of quota usage. Times are measured from an arbitrary instant.
 #[derive(Debug, Default)]
 pub struct Budgets {
-    accounts: BTreeMap<InodeId, Account>,
+    accounts: BTreeMap<InodeId, QuotaAccount>,
     /// For directories that were not reached by a path walk, the quotas at and above them, and the time at
     /// which those were learned.
     above: BTreeMap<InodeId, (Vec<InodeId>, Duration)>,
 }
 
 impl Budgets {
-    fn account(&mut self, directory: InodeId) -> &mut Account {
+    fn account(&mut self, directory: InodeId) -> &mut QuotaAccount {
         if self.accounts.len() >= DIRECTORIES_MAX && !self.accounts.contains_key(&directory) {
             self.accounts.retain(|_, account| account.pending != Amount::default());
         }
@@ -198,7 +198,7 @@ impl Budgets {
 
     pub fn headroom(&self, quotas: &[InodeId]) -> Headroom {
         let tightest = |limit: fn(&pb::Quota) -> Option<u64>, part: fn(Amount) -> u64| {
-            let left = |account: &Account| {
+            let left = |account: &QuotaAccount| {
                 let used = part(account.used.plus(account.pending));
                 limit(&account.quota).map(|limit| (limit, limit.saturating_sub(used)))
             };
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_count_after_the_question_refuses() {
+    fn only_a_count_started_after_the_request_can_reject() {
         let mut budgets = Budgets::default();
         assert_eq!(budgets.take(&[INNER], bytes(60), ms(1)), Count(INNER));
         count(&mut budgets, INNER, ms(1), 100, bytes(40));
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_grow_is_admitted_far_over_the_limit() {
+    fn change_without_growth_is_admitted_over_the_limit() {
         let mut budgets = Budgets::default();
         assert_eq!(budgets.take(&[INNER], Amount::default(), ms(0)), Taken);
         count(&mut budgets, INNER, ms(0), 100, Amount { bytes: 900, entries: 9 });
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn nested_quotas_are_taken_together() {
+    fn nested_quotas_are_reserved_atomically() {
         let mut budgets = Budgets::default();
         count(&mut budgets, INNER, ms(0), 100, bytes(0));
         count(&mut budgets, OUTER, ms(0), 1000, bytes(950));
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_stored_during_a_count_is_not_lost_and_makes_it_doubtful() {
+    fn amount_stored_during_a_count_is_kept_but_uncertain() {
         let mut budgets = Budgets::default();
         count(&mut budgets, INNER, ms(0), 100, bytes(0));
         assert_eq!(budgets.take(&[INNER], bytes(50), ms(0)), Taken);
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn accounts_are_bounded_and_keep_what_is_pending() {
+    fn accounts_are_bounded_and_keep_pending_amounts() {
         let mut budgets = Budgets::default();
         count(&mut budgets, INNER, ms(0), 100, bytes(0));
         assert_eq!(budgets.take(&[INNER], bytes(100), ms(0)), Taken);

@@ -106,7 +106,7 @@ enum Rank {
 }
 
 #[derive(Debug, Clone)]
-enum Cell {
+enum CellState {
     Unasked,
     Asked,
     Have(Bytes),
@@ -123,7 +123,7 @@ enum Target {
 }
 
 #[derive(Debug)]
-struct Pending {
+struct PendingFetch {
     block: usize,
     stripes: Range<usize>,
 }
@@ -137,11 +137,11 @@ pub struct ReadSpan {
     /// The stripes that the range overlaps.
     stripes: Range<usize>,
     /// The state of each cell in `stripes`, ordered by stripe and then by block.
-    cells: Vec<Cell>,
+    cells: Vec<CellState>,
     ranks: Vec<Rank>,
     why: BTreeMap<usize, String>,
     reported: Vec<bool>,
-    pending: BTreeMap<u32, Pending>,
+    pending: BTreeMap<u32, PendingFetch>,
     next_fetch: u32,
     /// Selects which mirror is tried first.
     turn: usize,
@@ -246,7 +246,7 @@ impl ReadSpan {
             let cell = take_bytes(&mut pieces, layout.cell_size());
             let right = blocks[pending.block].cell_crcs[stripe] == crc32fast::hash(&cell);
             let at = self.at(layout, stripe, pending.block);
-            self.cells[at] = if right { Cell::Have(cell) } else { Cell::Bad };
+            self.cells[at] = if right { CellState::Have(cell) } else { CellState::Bad };
             if !right {
                 self.why.insert(pending.block, "corrupt".to_owned());
                 self.report(pending.block, Damage::Corrupt);
@@ -275,7 +275,7 @@ impl ReadSpan {
         }
     }
 
-    fn take(&mut self, fetch: u32) -> Option<(Layout, Pending)> {
+    fn take(&mut self, fetch: u32) -> Option<(Layout, PendingFetch)> {
         let pending = self.pending.remove(&fetch)?;
         match self.span.body {
             Body::Blocks { layout, .. } if !self.over => Some((layout, pending)),
@@ -283,7 +283,7 @@ impl ReadSpan {
         }
     }
 
-    fn fail(&mut self, pending: Pending, failure: FetchFailure) {
+    fn fail(&mut self, pending: PendingFetch, failure: FetchFailure) {
         let Body::Blocks { layout, .. } = self.span.body else { return };
         let is_corrupt = failure == FetchFailure::Damaged(Damage::Corrupt);
         let words = match failure {
@@ -298,7 +298,7 @@ impl ReadSpan {
         *rank = (*rank).max(if is_corrupt { Rank::Corrupt } else { Rank::Failed });
         // A block service rejects a whole fetch because of one corrupt page, and does not report which cell
         // contains it (CL-2).
-        let state = if is_corrupt && pending.stripes.len() > 1 { Cell::Unasked } else { Cell::Bad };
+        let state = if is_corrupt && pending.stripes.len() > 1 { CellState::Unasked } else { CellState::Bad };
         for stripe in pending.stripes {
             let at = self.at(layout, stripe, pending.block);
             self.cells[at] = state.clone();
@@ -339,7 +339,7 @@ impl ReadSpan {
         };
         self.ranks = blocks.iter().map(rank).collect();
         self.reported = vec![false; blocks.len()];
-        self.cells = vec![Cell::Unasked; self.stripes.len() * blocks.len()];
+        self.cells = vec![CellState::Unasked; self.stripes.len() * blocks.len()];
         self.padding(layout);
         self.advance(layout);
     }
@@ -356,7 +356,7 @@ impl ReadSpan {
         let zeros = BytesMut::zeroed(cell_size).freeze();
         for n in first.max(self.stripes.start * layout.data())..last {
             let at = self.at(layout, n / layout.data(), n % layout.data());
-            self.cells[at] = Cell::Have(zeros.clone());
+            self.cells[at] = CellState::Have(zeros.clone());
         }
     }
 
@@ -382,17 +382,17 @@ impl ReadSpan {
         let mut complete = true;
         for stripe in self.stripes.clone() {
             match self.plan(layout, stripe) {
-                Plan::Complete => {}
-                Plan::Wait => complete = false,
-                Plan::Ask(blocks) => {
+                StripePlan::Complete => {}
+                StripePlan::Wait => complete = false,
+                StripePlan::Ask(blocks) => {
                     complete = false;
                     for &block in &blocks {
                         let at = self.at(layout, stripe, block);
-                        self.cells[at] = Cell::Asked;
+                        self.cells[at] = CellState::Asked;
                     }
                     asks.extend(blocks.into_iter().map(|block| (block, stripe)));
                 }
-                Plan::Lost => return self.lose(self.what_is_missing(layout, stripe)),
+                StripePlan::Lost => return self.lose(self.what_is_missing(layout, stripe)),
             }
         }
         if complete {
@@ -404,27 +404,27 @@ impl ReadSpan {
         self.ask(layout, asks);
     }
 
-    fn plan(&self, layout: Layout, stripe: usize) -> Plan {
+    fn plan(&self, layout: Layout, stripe: usize) -> StripePlan {
         let base = self.at(layout, stripe, 0);
         let cells = &self.cells[base..base + layout.blocks()];
-        let have = |cell: &Cell| matches!(cell, Cell::Have(_));
+        let have = |cell: &CellState| matches!(cell, CellState::Have(_));
         let columns = self.columns(layout, stripe);
         if cells[columns.clone()].iter().all(have)
             || cells.iter().filter(|cell| have(cell)).count() >= layout.data()
         {
-            return Plan::Complete;
+            return StripePlan::Complete;
         }
         // Whether the cell has arrived, or is in flight from a block that is not late.
         let sure = |n: usize| match cells[n] {
-            Cell::Have(_) => true,
-            Cell::Asked => self.ranks[n] < Rank::Late,
+            CellState::Have(_) => true,
+            CellState::Asked => self.ranks[n] < Rank::Late,
             _ => false,
         };
-        let askable = |n: usize| matches!(cells[n], Cell::Unasked) && self.ranks[n] != Rank::Failed;
+        let askable = |n: usize| matches!(cells[n], CellState::Unasked) && self.ranks[n] != Rank::Failed;
         let good = |n: usize| askable(n) && self.ranks[n] == Rank::Good;
         if !layout.is_mirrored() && columns.clone().all(|n| sure(n) || good(n)) {
             let blocks: Vec<usize> = columns.filter(|&n| !sure(n)).collect();
-            return if blocks.is_empty() { Plan::Wait } else { Plan::Ask(blocks) };
+            return if blocks.is_empty() { StripePlan::Wait } else { StripePlan::Ask(blocks) };
         }
         // A cell must be reconstructed. Any `data` cells will do, so use the available ones and the best of
         // the rest.
@@ -434,11 +434,12 @@ impl ReadSpan {
         others.sort_by_key(|&n| (self.ranks[n], turn(n)));
         let needed = layout.data().saturating_sub(coming);
         if needed == 0 {
-            return Plan::Wait;
+            return StripePlan::Wait;
         }
-        let waiting = cells.iter().filter(|cell| matches!(cell, Cell::Asked | Cell::Have(_))).count();
+        let waiting =
+            cells.iter().filter(|cell| matches!(cell, CellState::Asked | CellState::Have(_))).count();
         if waiting + others.len() < layout.data() {
-            return Plan::Lost;
+            return StripePlan::Lost;
         }
         others.truncate(needed);
         // If slow services cannot be avoided, fetch the wanted cells directly, because that takes fewer
@@ -450,7 +451,7 @@ impl ReadSpan {
         {
             others = columns.filter(|&n| !sure(n)).collect();
         }
-        if others.is_empty() { Plan::Wait } else { Plan::Ask(others) }
+        if others.is_empty() { StripePlan::Wait } else { StripePlan::Ask(others) }
     }
 
     /// Issues fetches for `asks`, combining adjacent cells of a block into one fetch.
@@ -462,7 +463,7 @@ impl ReadSpan {
             let (block, first) = run[0];
             let id = self.next_fetch;
             self.next_fetch += 1;
-            self.pending.insert(id, Pending { block, stripes: first..first + run.len() });
+            self.pending.insert(id, PendingFetch { block, stripes: first..first + run.len() });
             self.steps.push_back(ReadStep::Fetch(Fetch {
                 id,
                 index: block,
@@ -478,7 +479,7 @@ impl ReadSpan {
         let base = self.at(layout, stripe, 0);
         let Body::Blocks { blocks, .. } = &self.span.body else { return String::new() };
         let bad = (0..layout.blocks())
-            .filter(|&n| self.ranks[n] == Rank::Failed || matches!(self.cells[base + n], Cell::Bad));
+            .filter(|&n| self.ranks[n] == Rank::Failed || matches!(self.cells[base + n], CellState::Bad));
         let words: Vec<String> = bad
             .map(|n| {
                 let why = self.why.get(&n).map_or("failed", String::as_str);
@@ -489,7 +490,7 @@ impl ReadSpan {
     }
 }
 
-enum Plan {
+enum StripePlan {
     /// The wanted cells have arrived or can be reconstructed.
     Complete,
     Wait,

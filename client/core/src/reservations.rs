@@ -100,7 +100,7 @@ pub fn is_outdated(error: &pb::Error) -> bool {
 
 /// Instructions to a writer for one file.
 #[derive(Debug, Default)]
-pub struct Taken {
+pub struct ReservationDecision {
     /// The reservation to use. If it is `None`, the writer requests places from the shard now.
     pub reservation: Option<Reservation>,
     /// Number of new reservations to make. If it is not 0, the writer sends this many [`Kind::request`]
@@ -113,11 +113,11 @@ pub struct Taken {
 #[derive(Debug)]
 pub struct Reservations {
     files_before: usize,
-    pools: BTreeMap<Kind, Pool>,
+    pools: BTreeMap<Kind, ReservationPool>,
 }
 
 #[derive(Debug, Default)]
-struct Pool {
+struct ReservationPool {
     /// Unused reservations, oldest first.
     stock: VecDeque<Reservation>,
     /// Number of files written since the last pause or failure.
@@ -126,7 +126,7 @@ struct Pool {
     is_reserving: bool,
 }
 
-impl Pool {
+impl ReservationPool {
     fn is_idle(&self, now: Duration) -> bool {
         now >= self.used_at + IDLE
     }
@@ -151,8 +151,13 @@ impl Reservations {
 
     /// Picks a reservation for a file of `kind` that is about to be written. `is_usable` returns whether a
     /// disk should currently get a block.
-    pub fn take(&mut self, kind: Kind, now: Duration, is_usable: impl Fn(BlockServiceId) -> bool) -> Taken {
-        let mut taken = Taken::default();
+    pub fn take(
+        &mut self,
+        kind: Kind,
+        now: Duration,
+        is_usable: impl Fn(BlockServiceId) -> bool,
+    ) -> ReservationDecision {
+        let mut taken = ReservationDecision::default();
         if self.pools.len() >= KINDS_MAX && !self.pools.contains_key(&kind) {
             taken.unused = self.idle(now);
             if self.pools.len() >= KINDS_MAX {
@@ -211,20 +216,20 @@ impl Reservations {
     /// Records that a reservation failed. Removes and returns the other reservations of its kind, which may
     /// use the same disks.
     pub fn failed(&mut self, kind: Kind) -> Vec<Reservation> {
-        self.pools.get_mut(&kind).map(Pool::reset).unwrap_or_default()
+        self.pools.get_mut(&kind).map(ReservationPool::reset).unwrap_or_default()
     }
 
     /// Removes and returns the reservations of all kinds that have not been written for [`IDLE`].
     pub fn idle(&mut self, now: Duration) -> Vec<Reservation> {
         let idle = self.pools.values_mut().filter(|pool| pool.is_idle(now));
-        let unused = idle.flat_map(Pool::reset).collect();
+        let unused = idle.flat_map(ReservationPool::reset).collect();
         self.pools.retain(|_, pool| pool.is_reserving || !pool.is_idle(now));
         unused
     }
 
     /// Removes and returns all reservations.
     pub fn all(&mut self) -> Vec<Reservation> {
-        self.pools.values_mut().flat_map(Pool::reset).collect()
+        self.pools.values_mut().flat_map(ReservationPool::reset).collect()
     }
 }
 
@@ -266,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn spans_with_the_same_numbers_of_blocks_are_of_one_kind() {
+    fn spans_with_same_block_counts_share_a_kind() {
         assert_eq!(kind(1, 5000), kind(1, 60_000));
         assert_ne!(kind(1, 5000), kind(1, 100_000));
         assert_ne!(kind(1, 5000), kind(2, 5000));
@@ -275,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn few_files_reserve_nothing_and_many_use_each_reservation_once() {
+    fn reserving_needs_many_files_and_uses_each_reservation_once() {
         let mut reservations = Reservations::default();
         for pauses in 1..4 {
             assert_eq!(write(&mut reservations, FILES_BEFORE as u64, pauses * IDLE), (vec![], 0));
@@ -291,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_disk_or_a_refusal_ends_reserving_for_some_files() {
+    fn bad_disk_or_rejection_pauses_reserving() {
         let mut reservations = Reservations::default();
         let kind = kind(1, 5000).unwrap();
         write(&mut reservations, 100, IDLE);

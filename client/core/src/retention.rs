@@ -31,28 +31,28 @@ const KNOWN_MAX: usize = 1 << 16;
 /// An inheritable policy setting that controls how long something is kept. The nearest directory that sets it
 /// applies.
 #[derive(Debug, Clone, Copy)]
-enum Inherited {
+enum RetentionSetting {
     Keep,
     Versions,
     Noncurrent,
     Expire,
 }
 
-impl Inherited {
+impl RetentionSetting {
     fn of(self, kept: &Kept) -> Option<u64> {
         match self {
-            Inherited::Keep => Word::Keep.of(kept),
-            Inherited::Versions => Word::Versions.of(kept),
-            Inherited::Noncurrent => Lifetime::Noncurrent.of(kept),
-            Inherited::Expire => Lifetime::Expire.of(kept),
+            RetentionSetting::Keep => Word::Keep.of(kept),
+            RetentionSetting::Versions => Word::Versions.of(kept),
+            RetentionSetting::Noncurrent => Lifetime::Noncurrent.of(kept),
+            RetentionSetting::Expire => Lifetime::Expire.of(kept),
         }
     }
 
     /// Returns the setting's default value, which keeps everything.
-    fn unsaid(self) -> u64 {
+    fn default_value(self) -> u64 {
         match self {
-            Inherited::Keep | Inherited::Noncurrent | Inherited::Expire => ALL_TIME,
-            Inherited::Versions => u64::from(ALL_VERSIONS),
+            RetentionSetting::Keep | RetentionSetting::Noncurrent | RetentionSetting::Expire => ALL_TIME,
+            RetentionSetting::Versions => u64::from(ALL_VERSIONS),
         }
     }
 }
@@ -99,14 +99,14 @@ pub struct Longest {
 
 impl Longest {
     pub fn of(places: &[DirectoryPlaces], now: Time) -> Longest {
-        let most = |word: Inherited| {
+        let most = |word: RetentionSetting| {
             places
                 .iter()
                 .filter_map(|place| {
                     if place.has_policy_of_0_1_0()
                         || (place.directory == InodeId::ROOT.0 && inherits(place, word, now))
                     {
-                        return Some(word.unsaid());
+                        return Some(word.default_value());
                     }
                     let retention = place.retention.as_ref()?;
                     let before = retention
@@ -120,7 +120,11 @@ impl Longest {
                 .unwrap_or(0)
         };
         let has_versioning = places.iter().any(|place| noncurrent::versioning(place).is_some());
-        Longest { keep: most(Inherited::Keep), versions: most(Inherited::Versions), has_versioning }
+        Longest {
+            keep: most(RetentionSetting::Keep),
+            versions: most(RetentionSetting::Versions),
+            has_versioning,
+        }
     }
 
     #[must_use]
@@ -190,13 +194,23 @@ impl Places {
 
     /// Returns the values of one setting that apply to a directory, whether its own or inherited. `counts`
     /// returns until when a value applies after the directory has left the location.
-    fn said(&self, directory: InodeId, word: Inherited, counts: &dyn Fn(u64, Time) -> Time) -> Vec<Said> {
+    fn said(
+        &self,
+        directory: InodeId,
+        word: RetentionSetting,
+        counts: &dyn Fn(u64, Time) -> Time,
+    ) -> Vec<Said> {
         let all = self.said_from((directory, Time::MAX), word, counts);
         if all.is_empty() { vec![everything(word)] } else { all }
     }
 
     /// Like `said`, but for a directory that was in `from.0` until the time `from.1`.
-    fn said_from(&self, from: Ancestor, word: Inherited, counts: &dyn Fn(u64, Time) -> Time) -> Vec<Said> {
+    fn said_from(
+        &self,
+        from: Ancestor,
+        word: RetentionSetting,
+        counts: &dyn Fn(u64, Time) -> Time,
+    ) -> Vec<Said> {
         let mut all = Vec::new();
         let mut waiting = vec![(from.0, from.1, Time::MAX)];
         let mut seen = BTreeMap::<InodeId, Vec<(Time, Time)>>::new();
@@ -214,7 +228,7 @@ impl Places {
                 // This location was forgotten because there were too many former locations, so keep
                 // everything that was there.
                 None if inode.is_null() => {
-                    all.push(Said { value: word.unsaid(), left, ends });
+                    all.push(Said { value: word.default_value(), left, ends });
                     continue;
                 }
                 // Keep everything: a directory's parent is lost, or it has or had too many ancestors to fetch
@@ -226,7 +240,7 @@ impl Places {
                 all.push(Said { value, left, ends: ends.min(until).min(after) });
             };
             if place.has_policy_of_0_1_0() {
-                say(word.unsaid(), Time::MAX);
+                say(word.default_value(), Time::MAX);
                 continue;
             }
             let retention = place.retention.clone().unwrap_or_default();
@@ -235,7 +249,7 @@ impl Places {
             for FormerKept { kept, until } in retention.before.into_iter().chain([now]) {
                 match kept.and_then(|kept| word.of(&kept)) {
                     Some(value) => say(value, Time(until)),
-                    None if is_top => say(word.unsaid(), Time(until)),
+                    None if is_top => say(word.default_value(), Time(until)),
                     None => {
                         let above = above(place, left);
                         waiting.extend(above.map(|(inode, left)| (inode, left, ends.min(Time(until)))));
@@ -254,8 +268,8 @@ impl Places {
             |place: &Option<DirectoryPlaces>| place.as_ref().is_some_and(|place| place.retention.is_some());
         if directory.is_anchor() && !self.known.get(&directory).is_some_and(says) {
             let all = Longest {
-                keep: Inherited::Keep.unsaid(),
-                versions: Inherited::Versions.unsaid(),
+                keep: RetentionSetting::Keep.default_value(),
+                versions: RetentionSetting::Versions.default_value(),
                 has_versioning: true,
             };
             let longest = self.longest.unwrap_or(all);
@@ -269,14 +283,14 @@ impl Places {
             };
         }
         // A former location keeps entries for as long as if the directory had stayed there.
-        let keep = self.said(directory, Inherited::Keep, &kept_after);
+        let keep = self.said(directory, RetentionSetting::Keep, &kept_after);
         // A former location also keeps as many versions as if the directory had stayed. The directory's own
         // `keep` applies to the entries that it had there, too.
         let kept_until = |said: &Said, left: Time| match said.left {
             Time::MAX => said.ends.min(kept_after(said.value, left)),
             _ => said.ends,
         };
-        let versions = self.said(directory, Inherited::Versions, &|_, left| {
+        let versions = self.said(directory, RetentionSetting::Versions, &|_, left| {
             keep.iter().map(|said| kept_until(said, left)).max().unwrap_or_default()
         });
         let mut above = BTreeMap::new();
@@ -295,7 +309,7 @@ impl Places {
     /// Returns the current and former values of `expire`. A value from a former location stops applying at
     /// the time of the move.
     pub fn expire_values(&self, directory: InodeId) -> Vec<Said> {
-        self.said(directory, Inherited::Expire, &|_, left| left)
+        self.said(directory, RetentionSetting::Expire, &|_, left| left)
     }
 
     /// Returns whether a directory or one of its ancestors records a former parent. If not,
@@ -349,16 +363,17 @@ impl Places {
     fn keeps_something(&self, place: &DirectoryPlaces, was: &FormerParent, pins: &[Pin], now: Time) -> bool {
         let here = InodeId(place.directory);
         let there = (InodeId(was.directory), Time(was.until));
-        let keep = self.said_from(there, Inherited::Keep, &kept_after);
-        if inherits(place, Inherited::Keep, now) && keep.iter().any(|said| said.ends > now) {
+        let keep = self.said_from(there, RetentionSetting::Keep, &kept_after);
+        if inherits(place, RetentionSetting::Keep, now) && keep.iter().any(|said| said.ends > now) {
             return true;
         }
         // Subdirectories may have their own `keep`, and for that time they keep as many versions as this
         // location specifies.
-        let versions = |from| self.said_from(from, Inherited::Versions, &|_, _| Time::MAX).into_iter();
+        let versions = |from| self.said_from(from, RetentionSetting::Versions, &|_, _| Time::MAX).into_iter();
         let there_is = versions(there).filter(|said| said.ends > now).map(|said| said.value).max();
         let here_is = versions((here, Time::MAX)).filter(|said| said.left.min(said.ends) == Time::MAX);
-        if inherits(place, Inherited::Versions, now) && there_is > here_is.map(|said| said.value).max() {
+        if inherits(place, RetentionSetting::Versions, now) && there_is > here_is.map(|said| said.value).max()
+        {
             return true;
         }
         if self.keeps_versions(here, was, now) {
@@ -448,12 +463,12 @@ impl Places {
 }
 
 /// Returns the value that applies when nothing is known, which keeps everything.
-fn everything(word: Inherited) -> Said {
-    Said { value: word.unsaid(), left: Time::MAX, ends: Time::MAX }
+fn everything(word: RetentionSetting) -> Said {
+    Said { value: word.default_value(), left: Time::MAX, ends: Time::MAX }
 }
 
 /// Returns whether a directory inherits a setting from its ancestors.
-fn inherits(place: &DirectoryPlaces, word: Inherited, now: Time) -> bool {
+fn inherits(place: &DirectoryPlaces, word: RetentionSetting, now: Time) -> bool {
     let retention = place.retention.clone().unwrap_or_default();
     let before = retention.before.iter().filter(|former| former.until > now.0).map(|former| former.kept);
     let mut own = before.chain([retention.kept]);

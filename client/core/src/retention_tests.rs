@@ -32,7 +32,7 @@ fn known(places: Vec<DirectoryPlaces>) -> Places {
 }
 
 #[test]
-fn what_is_above_is_asked_for_step_by_step() {
+fn ancestors_are_requested_level_by_level() {
     let mut places = Places::default();
     assert_eq!(places.missing(inode(1)), [inode(1)]);
     let was_in = vec![FormerParent { directory: inode(3).0, until: 9 }];
@@ -44,7 +44,7 @@ fn what_is_above_is_asked_for_step_by_step() {
 }
 
 #[test]
-fn of_all_places_the_longest_time_counts() {
+fn longest_retention_of_all_locations_applies() {
     let was_in = vec![FormerParent { directory: inode(3).0, until: 5 * HOUR }];
     let places = known(vec![
         place(InodeId::ROOT, InodeId::ROOT, None),
@@ -62,7 +62,7 @@ fn of_all_places_the_longest_time_counts() {
 }
 
 #[test]
-fn a_removed_directory_keeps_what_its_own_policy_says() {
+fn removed_directory_follows_its_own_policy() {
     let was_in = vec![FormerParent { directory: InodeId::ROOT.0, until: 5 * HOUR }];
     let places = known(vec![
         place(InodeId::ROOT, InodeId::ROOT, None),
@@ -75,7 +75,7 @@ fn a_removed_directory_keeps_what_its_own_policy_says() {
 }
 
 #[test]
-fn a_place_that_was_left_keeps_only_what_was_made_before() {
+fn former_location_keeps_only_entries_created_before_the_move() {
     let was_in = vec![FormerParent { directory: inode(3).0, until: 5 * HOUR }];
     let places = known(vec![
         place(InodeId::ROOT, InodeId::ROOT, None),
@@ -95,7 +95,7 @@ fn a_place_that_was_left_keeps_only_what_was_made_before() {
 }
 
 #[test]
-fn former_parents_that_keep_nothing_any_more_can_be_forgotten() {
+fn former_parents_that_keep_nothing_can_be_forgotten() {
     let former = |counter, until| FormerParent { directory: inode(counter).0, until };
     let [long, short, purged] = [former(3, 5 * HOUR), former(4, 6 * HOUR), former(5, 7 * HOUR)];
     let was_in = vec![long, short, purged];
@@ -153,7 +153,7 @@ fn a_former_parent_with_more_versions_is_not_forgotten() {
 }
 
 #[test]
-fn a_directory_whose_former_places_are_forgotten_keeps_what_it_had_there() {
+fn entries_from_forgotten_locations_are_kept() {
     let was_in = vec![FormerParent { directory: 0, until: 5 * HOUR }];
     let places = known(vec![
         place(InodeId::ROOT, InodeId::ROOT, keep(HOUR)),
@@ -169,7 +169,7 @@ fn a_directory_whose_former_places_are_forgotten_keeps_what_it_had_there() {
 }
 
 #[test]
-fn what_was_said_before_counts_until_it_ends_and_old_policies_keep_everything() {
+fn former_values_apply_until_expiry_and_legacy_policies_keep_all() {
     let former = |kept, until| FormerKept { kept, until };
     let before = vec![former(keep(9 * HOUR).unwrap().kept, 7), former(None, 5)];
     let own = Some(Retention { before, ..keep(HOUR).unwrap() });
@@ -187,7 +187,7 @@ fn what_was_said_before_counts_until_it_ends_and_old_policies_keep_everything() 
 }
 
 #[test]
-fn directories_that_were_in_each_other_come_to_an_end() {
+fn cycle_of_former_parents_terminates() {
     let was_in = |directory: u64, until| vec![FormerParent { directory: inode(directory).0, until }];
     let places = known(vec![
         DirectoryPlaces { was_in: was_in(2, 5), ..place(inode(1), InodeId::ROOT, None) },
@@ -200,7 +200,7 @@ fn directories_that_were_in_each_other_come_to_an_end() {
 }
 
 #[test]
-fn snapshots_hold_what_was_below_them_at_their_instant() {
+fn snapshots_keep_directories_below_them_at_their_instant() {
     let was_in = vec![FormerParent { directory: inode(3).0, until: 50 }];
     let places = known(vec![
         place(InodeId::ROOT, InodeId::ROOT, None),

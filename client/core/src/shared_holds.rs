@@ -35,9 +35,9 @@ use eggs_proto::pb::shard_request::Op;
 use eggs_proto::pb::{write_op, write_result};
 use eggs_proto::{InodeId, ShardId, pb};
 
-use self::changes::Sequence;
-use self::reader::Reader;
-use self::writes::Touch;
+use self::changes::LeaseSequence;
+use self::reader::ShardReader;
+use self::writes::WriteEffect;
 
 /// Number of reads of a shard within [`BURST`] after which a lease is taken. A lease costs about as much as
 /// ten reads.
@@ -55,11 +55,11 @@ const DIRECTORIES_MAX: usize = READER_HOLDS_MAX / 4 * 3;
 
 /// The shared holds of one client.
 #[derive(Debug)]
-pub struct SharedHolds {
+pub struct SharedHoldCache {
     /// Human-readable name of the client.
     name: String,
     last_token: u64,
-    readers: BTreeMap<ShardId, Reader>,
+    readers: BTreeMap<ShardId, ShardReader>,
     /// Recent read activity on the shards that have no lease.
     demands: BTreeMap<ShardId, Demand>,
     /// Leases that are no longer used and must be released.
@@ -82,24 +82,24 @@ struct Demand {
 
 /// A read that is in flight.
 #[derive(Debug, Clone)]
-pub struct Asked {
+pub struct InFlightRead {
     /// The value for `ShardRequest.share`. A client with exclusive holds adds their token to it.
     pub share: Option<pb::Share>,
     shard: ShardId,
     token: u64,
-    sequence: Sequence,
+    sequence: LeaseSequence,
 }
 
 /// A write by this client that is in flight. It must be passed to [`SharedHoldCache::end_write`], whatever
 /// its outcome.
 #[derive(Debug)]
 #[must_use]
-pub struct Writing {
+pub struct InFlightWrite {
     shard: ShardId,
     token: u64,
-    began: Sequence,
+    began: LeaseSequence,
     /// For each operation of the write, the things that it may change.
-    touches: Vec<Vec<Touch>>,
+    touches: Vec<Vec<WriteEffect>>,
 }
 
 /// A background request of the shared holds. It bypasses all holds and queues of this client, so that it
@@ -111,14 +111,14 @@ pub struct Job {
     /// Whether the request releases holds. Files that were opened from those holds have no spans yet, so the
     /// caller must report the shard's open files first (GC-12).
     pub gives_up_holds: bool,
-    purpose: Purpose,
+    purpose: SharedJobPurpose,
 }
 
 #[derive(Debug, Clone)]
-enum Purpose {
+enum SharedJobPurpose {
     Take { token: u64 },
     Renew { token: u64, sent: Duration },
-    Read(Asked),
+    Read(InFlightRead),
     End,
 }
 
@@ -126,14 +126,14 @@ impl Job {
     /// Returns the value for `ShardRequest.share`.
     pub fn share(&self) -> Option<pb::Share> {
         match &self.purpose {
-            Purpose::Read(asked) => asked.share.clone(),
+            SharedJobPurpose::Read(asked) => asked.share.clone(),
             _ => None,
         }
     }
 
-    fn write(shard: ShardId, op: write_op::Op, purpose: Purpose) -> Job {
+    fn write(shard: ShardId, op: write_op::Op, purpose: SharedJobPurpose) -> Job {
         let write = pb::Write { ops: vec![pb::WriteOp { op: Some(op) }], ..Default::default() };
-        Job { shard, op: Op::Write(write), gives_up_holds: matches!(purpose, Purpose::End), purpose }
+        Job { shard, op: Op::Write(write), gives_up_holds: matches!(purpose, SharedJobPurpose::End), purpose }
     }
 }
 
@@ -147,10 +147,10 @@ pub fn covers(op: &Op) -> bool {
     }
 }
 
-impl SharedHolds {
+impl SharedHoldCache {
     /// Creates an empty cache. `token` must be a secret random number.
-    pub fn new(name: String, token: u64) -> SharedHolds {
-        SharedHolds {
+    pub fn new(name: String, token: u64) -> SharedHoldCache {
+        SharedHoldCache {
             name,
             last_token: token,
             readers: BTreeMap::new(),
@@ -166,15 +166,15 @@ impl SharedHolds {
 
     /// Adjusts the cache's memory limit with `scale`, for hosts with little memory.
     #[must_use]
-    pub fn with_memory_scale(self, scale: fn(usize) -> usize) -> SharedHolds {
-        SharedHolds { bytes_max: scale(self.bytes_max), ..self }
+    pub fn with_memory_scale(self, scale: fn(usize) -> usize) -> SharedHoldCache {
+        SharedHoldCache { bytes_max: scale(self.bytes_max), ..self }
     }
 
     /// Overrides the number of reads before a lease is taken, and the size at which eviction starts. For
     /// tests.
     #[must_use]
-    pub fn with_limits(self, reads_before: u32, bytes_max: usize) -> SharedHolds {
-        SharedHolds { reads_before, bytes_max, ..self }
+    pub fn with_limits(self, reads_before: u32, bytes_max: usize) -> SharedHoldCache {
+        SharedHoldCache { reads_before, bytes_max, ..self }
     }
 
     /// Serves a read from the cache, as the shard would now (CL-50). A walk may end early, as it does at a
@@ -219,19 +219,19 @@ impl SharedHolds {
         }
         demand.reads = 0;
         self.last_token = self.last_token.wrapping_add(1).max(1);
-        self.readers.insert(shard, Reader::new(shard, self.last_token, now));
+        self.readers.insert(shard, ShardReader::new(shard, self.last_token, now));
         self.has_new_jobs = true;
     }
 
     /// Registers a read just before it is sent. Returns `None` if its reply cannot be cached.
-    pub fn ask(&mut self, shard: ShardId, op: &Op) -> Option<Asked> {
+    pub fn ask(&mut self, shard: ShardId, op: &Op) -> Option<InFlightRead> {
         self.readers.get_mut(&shard).filter(|_| covers(op))?.ask(op)
     }
 
     /// Caches the reply to a read. `shared` is the `ShardReply.shared` that came with it.
     pub fn learn(
         &mut self,
-        asked: &Asked,
+        asked: &InFlightRead,
         op: &Op,
         reply: &Reply,
         shared: Option<&pb::Shared>,
@@ -250,7 +250,7 @@ impl SharedHolds {
         }
     }
 
-    fn reader(&mut self, shard: ShardId, token: u64) -> Option<&mut Reader> {
+    fn reader(&mut self, shard: ShardId, token: u64) -> Option<&mut ShardReader> {
         self.readers.get_mut(&shard).filter(|reader| reader.token == token)
     }
 
@@ -284,7 +284,7 @@ impl SharedHolds {
     /// Registers a write just before it is sent. If it is known what the write may change, that is
     /// invalidated, and the lease is added to the write so that it recalls none of the lease's holds. Any
     /// other write recalls this client's holds like those of other clients.
-    pub fn begin_write(&mut self, shard: ShardId, write: &mut pb::Write) -> Option<Writing> {
+    pub fn begin_write(&mut self, shard: ShardId, write: &mut pb::Write) -> Option<InFlightWrite> {
         let reader = self.readers.get_mut(&shard)?;
         let lease = reader.lease()?;
         let touches: Option<Vec<_>> = write.ops.iter().map(|op| writes::touches(op.op.as_ref()?)).collect();
@@ -294,13 +294,13 @@ impl SharedHolds {
             return None;
         }
         let began = reader.known.begin_write(&touches);
-        Some(Writing { shard, token: reader.token, began, touches })
+        Some(InFlightWrite { shard, token: reader.token, began, touches })
     }
 
     /// Completes a write. `results` has one result per operation, or is `None` if there was no reply. A write
     /// that may still be applied would recall nothing, so in that case the lease is released (CL-51).
-    pub fn end_write(&mut self, writing: Writing, results: Option<&[pb::WriteResult]>) {
-        let Writing { shard, token, began, touches } = writing;
+    pub fn end_write(&mut self, writing: InFlightWrite, results: Option<&[pb::WriteResult]>) {
+        let InFlightWrite { shard, token, began, touches } = writing;
         let Some(reader) = self.reader(shard, token) else { return };
         // A rejection without a time is not in the log, and does not show whether an earlier attempt was
         // applied.
@@ -349,7 +349,7 @@ impl SharedHolds {
         }
         let end = |(shard, reader)| {
             let op = write_op::Op::EndReaderLease(pb::EndReaderLease { reader: Some(reader) });
-            Job::write(shard, op, Purpose::End)
+            Job::write(shard, op, SharedJobPurpose::End)
         };
         let mut jobs: Vec<Job> = self.given_up.drain(..).map(end).collect();
         for reader in self.readers.values_mut() {
@@ -362,7 +362,7 @@ impl SharedHolds {
     }
 
     pub fn due_at(&self) -> Option<Duration> {
-        self.readers.values().filter_map(Reader::due_at).min()
+        self.readers.values().filter_map(ShardReader::due_at).min()
     }
 
     /// Reports that a job has completed. `reply` is `None` if there was no reply, and a `Reply::Error` if the
@@ -372,14 +372,14 @@ impl SharedHolds {
             self.lease_jobs = self.lease_jobs.saturating_sub(1);
         }
         match &job.purpose {
-            &Purpose::Take { token } => self.taken(job.shard, token, reply, now),
-            &Purpose::Renew { token, sent } => {
+            &SharedJobPurpose::Take { token } => self.taken(job.shard, token, reply, now),
+            &SharedJobPurpose::Renew { token, sent } => {
                 let Some(reader) = self.reader(job.shard, token) else { return };
                 if !reader.renewed(sent, reply, now) {
                     self.give_up(job.shard);
                 }
             }
-            Purpose::Read(asked) => {
+            SharedJobPurpose::Read(asked) => {
                 if let Some(reader) = self.reader(job.shard, asked.token) {
                     reader.is_reading = false;
                 }
@@ -388,7 +388,7 @@ impl SharedHolds {
                 }
             }
             // If ending the lease failed, it simply expires.
-            Purpose::End => {}
+            SharedJobPurpose::End => {}
         }
     }
 

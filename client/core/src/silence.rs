@@ -150,20 +150,20 @@ mod tests {
     }
 
     #[test]
-    fn a_host_is_silent_after_a_second_and_until_it_answers() {
+    fn host_is_silent_after_one_second_until_it_replies() {
         let (silent, probes) = watch(PROBE_TIMEOUT_MS, |host, sent| (host != 0 || sent > 5000).then_some(1));
         assert_eq!(silent, (1000..=6200).step_by(200).collect::<Vec<_>>());
         assert!(probes < 20, "{probes} probes");
     }
 
     #[test]
-    fn it_is_found_beside_another_silent_host_and_on_a_slow_network() {
+    fn silence_is_detected_despite_second_silent_host_or_slow_network() {
         assert_eq!(watch(PROBE_TIMEOUT_MS, |host, _| (host == 2).then_some(1)).0.first(), Some(&1000));
         assert_eq!(watch(PROBE_TIMEOUT_MS, |host, _| (host != 0).then_some(1500)).0.first(), Some(&2400));
     }
 
     #[test]
-    fn what_delays_all_hosts_makes_none_silent() {
+    fn delay_affecting_all_hosts_marks_none_silent() {
         for took in [1, 500, 1900] {
             let (silent, probes) = watch(PROBE_TIMEOUT_MS, |_, _| Some(took));
             assert!(silent.is_empty() && probes <= 50, "{took} ms: {silent:?}, {probes} probes");

@@ -54,7 +54,7 @@ mod tests {
     }
 
     #[test]
-    fn the_coordinator_is_asked_only_after_a_refusal_in_the_log() {
+    fn coordinator_is_used_only_after_a_logged_rejection() {
         for error in [ShardError::Locked, ShardError::UnsupportedVersion] {
             assert_eq!(next(&refused(error, 5), TOO_LONG), Next::Coordinator);
         }
@@ -68,7 +68,7 @@ mod tests {
 
     /// An unanswered request may still be applied.
     #[test]
-    fn the_coordinator_is_not_asked_after_silence() {
+    fn coordinator_is_not_used_after_an_unanswered_request() {
         for waited in [Duration::ZERO, TOO_LONG] {
             assert_eq!(next(&Err(()), waited), Next::Return);
             // The retried request was rejected as a whole.

@@ -33,14 +33,14 @@ pub fn is_long(layout: Layout) -> bool {
 
 /// Summary of the daemons with disks that accept blocks.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Writable {
+pub struct WritableHosts {
     pub hosts: usize,
     pub drives: usize,
     /// Whether none of these daemons is nearly full.
-    pub has_ample_room: bool,
+    pub has_ample_space: bool,
 }
 
-impl Writable {
+impl WritableHosts {
     /// Returns whether a span can leave out a typical host while keeping its layout, and still survive the
     /// loss of another host.
     pub fn can_spare_host(self, layout: Layout) -> bool {
@@ -52,20 +52,20 @@ impl Writable {
     /// Returns whether a span may use a narrower layout to avoid a host. A narrower layout takes more space
     /// until a janitor widens it.
     pub fn may_narrow(self, layout: Layout) -> bool {
-        layout.fitting().is_some() && self.hosts >= HOSTS_MIN && self.has_ample_room
+        layout.fitting().is_some() && self.hosts >= HOSTS_MIN && self.has_ample_space
     }
 }
 
 /// The host that was most recently far behind.
 #[derive(Debug, Default)]
-pub struct SlowHost {
+pub struct AvoidedHost {
     disks: Vec<u64>,
     until: Duration,
 }
 
-impl SlowHost {
-    pub fn new(disks: Vec<u64>, until: Duration) -> SlowHost {
-        SlowHost { disks, until }
+impl AvoidedHost {
+    pub fn new(disks: Vec<u64>, until: Duration) -> AvoidedHost {
+        AvoidedHost { disks, until }
     }
 
     /// Returns the host's disks while it is avoided and for `SUSPECT_FOR` afterwards.
@@ -90,10 +90,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_span_leaves_a_host_out_only_if_the_others_can_keep_it_safe() {
+    fn span_skips_a_host_only_if_the_others_keep_it_safe() {
         let exact = Layout::choose(1 << 20, 4, 2, 1 << 18).unwrap();
         let fitted = exact.with_fitting(Some(Fitting { fit: Fit::InClass.into(), ..Fitting::default() }));
-        for (what, (hosts, drives, has_ample_room), layout, expected) in [
+        for (what, (hosts, drives, has_ample_space), layout, expected) in [
             ("four hosts", (4, 12, true), fitted, (true, true)),
             ("three hosts", (3, 9, true), fitted, (false, true)),
             ("six hosts with one drive each", (6, 6, true), fitted, (false, true)),
@@ -101,7 +101,7 @@ mod tests {
             ("two hosts", (2, 12, true), fitted, (false, false)),
             ("a layout that a policy sets", (12, 36, true), exact, (false, false)),
         ] {
-            let writable = Writable { hosts, drives, has_ample_room };
+            let writable = WritableHosts { hosts, drives, has_ample_space };
             assert_eq!((writable.can_spare_host(layout), writable.may_narrow(layout)), expected, "{what}");
         }
     }
@@ -109,7 +109,7 @@ mod tests {
     #[test]
     fn a_host_is_avoided_for_a_while_and_then_stays_suspect() {
         let seconds = Duration::from_secs;
-        let slow = SlowHost::new(vec![1, 2], seconds(15));
+        let slow = AvoidedHost::new(vec![1, 2], seconds(15));
         assert_eq!(slow.avoided_disks(seconds(14)), [1, 2]);
         assert!(slow.avoided_disks(seconds(15)).is_empty());
         for (disk, took, now, expected) in

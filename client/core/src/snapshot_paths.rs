@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn a_way_that_is_forgotten_may_lead_through_any_directory() {
+    fn forgotten_path_may_lead_through_any_directory() {
         let ways = ways(&[FormerParent { directory: 0, until: 60 }]);
         assert!(ways.pin(&name(inode(5), 10, 90)).is_some());
         assert!(ways.pin(&name(inode(5), 51, 90)).is_none());

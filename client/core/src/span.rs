@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn sound_spans_are_taken() {
+    fn valid_spans_are_accepted() {
         assert_eq!(StoredSpan::from_wire(in_blocks()).unwrap().to_wire(), in_blocks());
         assert_eq!(StoredSpan::from_wire(zeros(0, 1)).unwrap().body, Body::Zeros);
         let inline = Bytes::from_static(b"abc");
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn unsound_spans_are_refused() {
+    fn invalid_spans_are_rejected() {
         let with = |change: &dyn Fn(&mut pb::Span)| {
             let mut span = in_blocks();
             change(&mut span);
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_go_on_without_gap() {
+    fn pages_must_be_contiguous() {
         let page = |spans: &[(u64, u32)], from, inside, size, last| {
             let spans = spans.iter().map(|&(offset, size)| zeros(offset, size)).collect();
             check_page(spans, from, inside, size, last)

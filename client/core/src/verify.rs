@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_right_is_right() {
+    fn intact_span_has_no_findings() {
         for (size, data, parity) in [(100_000, 4, 2), (5000, 1, 2), (70_000, 3, 0), (4096, 1, 0)] {
             let (span, stripes) = span(size, data, parity);
             assert_eq!(verify(&span, &stripes), [], "({data},{parity})");
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn each_fault_is_found() {
+    fn each_kind_of_damage_is_detected() {
         let (span, good) = span(100_000, 4, 2);
         let mut stripes = good.clone();
         stripes[1][4] = Some(flipped(&good[1][4]));
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn parity_that_is_not_of_the_data_is_found_though_its_crc_is_right() {
+    fn wrong_parity_is_detected_despite_matching_crc() {
         for (data, parity, block) in [(4, 2, 5), (1, 2, 2)] {
             let (mut span, mut stripes) = span(8000, data, parity);
             let bad = flipped(&stripes[0][block]);
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn a_block_whose_crc_is_not_that_of_its_cells_is_found() {
+    fn block_crc_that_mismatches_its_cells_is_detected() {
         let (mut span, stripes) = span(100_000, 4, 2);
         let Body::Blocks { blocks, .. } = &mut span.body else { panic!() };
         blocks[3].crc ^= 1;

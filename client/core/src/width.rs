@@ -2,7 +2,7 @@
 
 /// Read-ahead per host or hard disk: one and a half blocks of a typical span, so that a host has work while
 /// the next block is requested.
-const AHEAD_BYTES_PER_LANE: u64 = 24 << 20;
+const AHEAD_BYTES_PER_HOST_OR_DISK: u64 = 24 << 20;
 /// Maximum read-ahead, enough for about forty hosts. Beyond that, the client's own link is the bottleneck.
 const AHEAD_BYTES_MAX: u64 = 1 << 30;
 const SPANS_MAX: usize = 8;
@@ -18,7 +18,7 @@ impl Width {
 
     /// Returns how many bytes a reader that keeps waiting for data may fetch ahead.
     pub fn ahead_bytes(self) -> u64 {
-        AHEAD_BYTES_MAX.min(AHEAD_BYTES_PER_LANE * self.0 as u64)
+        AHEAD_BYTES_MAX.min(AHEAD_BYTES_PER_HOST_OR_DISK * self.0 as u64)
     }
 
     /// Returns how many spans of `blocks` blocks a writer sends concurrently. This is one more than is needed
@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn wider_clusters_get_more_up_to_a_limit() {
+    fn concurrency_grows_with_cluster_width_up_to_a_limit() {
         for (hosts, hard_disks, spans, mib) in
             [(1, 0, 1, 24), (3, 0, 2, 72), (1, 12, 3, 288), (12, 0, 3, 288), (500, 6000, 8, 1024)]
         {

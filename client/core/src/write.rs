@@ -101,7 +101,7 @@ impl Instead {
 pub struct PlacementError(pub String);
 
 #[derive(Debug)]
-enum Slot {
+enum BlockWriteState {
     /// Waiting to be placed.
     Unplaced,
     Writing(BlockServiceId),
@@ -120,7 +120,7 @@ pub struct WriteSpan {
     left_out: Option<Instead>,
     first_block: BlockId,
     crcs: Vec<u32>,
-    slots: Vec<(Slot, u32)>,
+    slots: Vec<(BlockWriteState, u32)>,
     /// The services that were avoided from the start. `failed` has the services that have failed since, and
     /// `silent` the services that are currently unresponsive.
     avoided: Vec<u64>,
@@ -154,7 +154,7 @@ impl WriteSpan {
             left_out: None,
             first_block: BlockId(0),
             crcs: blocks.blocks.iter().map(|block| block.crc).collect(),
-            slots: blocks.blocks.iter().map(|_| (Slot::Unplaced, 0)).collect(),
+            slots: blocks.blocks.iter().map(|_| (BlockWriteState::Unplaced, 0)).collect(),
             avoided: blocks.avoid.clone(),
             failed: BTreeSet::new(),
             silent: Vec::new(),
@@ -254,7 +254,7 @@ impl WriteSpan {
     /// Returns the services whose proofs are still outstanding.
     pub fn awaited(&self) -> impl Iterator<Item = BlockServiceId> {
         self.slots.iter().filter_map(|(slot, _)| match slot {
-            Slot::Writing(service) => Some(*service),
+            BlockWriteState::Writing(service) => Some(*service),
             _ => None,
         })
     }
@@ -271,7 +271,8 @@ impl WriteSpan {
         if self.over || self.stays || !self.replacing.is_empty() || self.rounds >= REPLACE_ROUNDS_MAX {
             return;
         }
-        let indexes = self.indexes(|slot| matches!(slot, Slot::Writing(at) if self.silent.contains(&at.0)));
+        let indexes =
+            self.indexes(|slot| matches!(slot, BlockWriteState::Writing(at) if self.silent.contains(&at.0)));
         if !indexes.is_empty() {
             let avoid = self.begin_round(&indexes);
             self.steps.push_back(WriteStep::Move { indexes, avoid });
@@ -285,7 +286,8 @@ impl WriteSpan {
         if self.over || !self.is_fitted || self.rounds > 0 {
             return;
         }
-        let indexes = self.indexes(|slot| matches!(slot, Slot::Writing(at) if services.contains(&at.0)));
+        let indexes =
+            self.indexes(|slot| matches!(slot, BlockWriteState::Writing(at) if services.contains(&at.0)));
         if !indexes.is_empty() {
             let avoid = [self.begin_round(&indexes), services].concat();
             self.is_leaving_slow = true;
@@ -341,14 +343,14 @@ impl WriteSpan {
         if self.current(index, attempt).is_none() {
             return;
         }
-        self.slots[index].0 = Slot::Written(proof);
+        self.slots[index].0 = BlockWriteState::Written(proof);
         self.advance();
     }
 
     /// Reports that a block could not be written at its current placement.
     pub fn failed(&mut self, index: usize, attempt: u32, why: String) {
         let Some(service) = self.current(index, attempt) else { return };
-        self.slots[index].0 = Slot::Unplaced;
+        self.slots[index].0 = BlockWriteState::Unplaced;
         self.failed.insert(service.0);
         self.reasons.push(format!("block {index} on {service}: {why}"));
         self.advance();
@@ -365,7 +367,9 @@ impl WriteSpan {
     /// results for earlier placements must be ignored.
     fn current(&self, index: usize, attempt: u32) -> Option<BlockServiceId> {
         match self.slots.get(index) {
-            Some((Slot::Writing(service), current)) if *current == attempt && !self.over => Some(*service),
+            Some((BlockWriteState::Writing(service), current)) if *current == attempt && !self.over => {
+                Some(*service)
+            }
             _ => None,
         }
     }
@@ -393,7 +397,7 @@ impl WriteSpan {
         self.replacing.clear();
         for block in placed {
             let (slot, attempt) = &mut self.slots[block.index as usize];
-            *slot = Slot::Writing(BlockServiceId(block.block_service));
+            *slot = BlockWriteState::Writing(BlockServiceId(block.block_service));
             *attempt += 1;
             let block = WriteBlock { size: self.size, ..WriteBlock::placed(block, *attempt) };
             self.steps.push_back(WriteStep::Write(block));
@@ -401,7 +405,7 @@ impl WriteSpan {
         Ok(())
     }
 
-    fn indexes(&self, is: impl Fn(&Slot) -> bool) -> Vec<u32> {
+    fn indexes(&self, is: impl Fn(&BlockWriteState) -> bool) -> Vec<u32> {
         (0..).zip(&self.slots).filter(|(_, (slot, _))| is(slot)).map(|(index, _)| index).collect()
     }
 
@@ -417,7 +421,7 @@ impl WriteSpan {
         if self.over || !self.replacing.is_empty() {
             return;
         }
-        let indexes = self.indexes(|slot| matches!(slot, Slot::Unplaced));
+        let indexes = self.indexes(|slot| matches!(slot, BlockWriteState::Unplaced));
         if !indexes.is_empty() {
             if self.rounds >= REPLACE_ROUNDS_MAX {
                 self.over = true;
@@ -426,8 +430,8 @@ impl WriteSpan {
             let avoid = self.begin_round(&indexes);
             return self.steps.push_back(WriteStep::Replace { indexes, avoid });
         }
-        let proof = |(slot, _): &(Slot, u32)| match slot {
-            Slot::Written(proof) => Some(proof.clone()),
+        let proof = |(slot, _): &(BlockWriteState, u32)| match slot {
+            BlockWriteState::Written(proof) => Some(proof.clone()),
             _ => None,
         };
         if let Some(proofs) = self.slots.iter().map(proof).collect() {
@@ -466,7 +470,7 @@ mod tests {
     }
 
     #[test]
-    fn placements_that_do_not_fit_are_refused() {
+    fn mismatched_placements_are_rejected() {
         let blocks = new_blocks(2);
         let new = |placed: &[pb::PlacedBlock]| WriteSpan::new(&blocks, placed).map(|_| ());
         assert!(new(&[placed(0, 1), placed(1, 2)]).is_ok());
@@ -479,7 +483,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failing_service_is_replaced_and_its_late_word_ignored() {
+    fn failing_service_is_replaced_and_its_late_proof_ignored() {
         let mut span = WriteSpan::new(&new_blocks(2), &[placed(0, 1), placed(1, 2)]).unwrap();
         assert_eq!(steps(&mut span).len(), 2);
         span.failed(1, 1, "gone".to_owned());
@@ -497,7 +501,7 @@ mod tests {
     }
 
     #[test]
-    fn a_block_on_a_silent_host_moves_or_else_stays() {
+    fn block_on_unresponsive_host_moves_if_possible() {
         let proofs = |last: &'static str| [WriteStep::Ready(vec!["p0".into(), last.into()])];
         let moving = || {
             let mut span = WriteSpan::new(&new_blocks(2), &[placed(0, 1), placed(1, 2)]).unwrap();
@@ -531,7 +535,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_slow_host_is_a_reason_for_a_narrower_span() {
+    fn only_a_slow_host_triggers_a_narrower_placement_request() {
         let storage = Storage::object(4096);
         let Ok(Storage::Blocks { layout, .. }) = storage else { panic!("{storage:?}") };
         let encoded = encode(BytesMut::zeroed(4096), layout, &mut Default::default()).unwrap();
@@ -557,7 +561,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_host_is_no_reason_to_use_the_bucket() {
+    fn slow_host_does_not_cause_spill_to_bucket() {
         let fitting = Some(pb::Fitting::default());
         let left_out = |avoid| {
             WriteSpan::new(&pb::NewBlocks { fitting, spills: true, avoid, ..new_blocks(2) }, &[]).unwrap()

@@ -10,7 +10,7 @@ use eggs_proto::Time;
 use eggs_proto::lease::{LEASE_MAX, LEASE_MIN};
 use eggs_trees::{ClusterPath, Moment, times};
 
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::failure::Outcome;
 pub use crate::global::{SecretArgs, shuckle_address};
 use crate::in_mount::InMount;
@@ -49,7 +49,7 @@ impl AtArg {
     }
 
     /// Returns a view of the tree at the requested time.
-    pub async fn view(&self, context: &Context, paths: &[ClusterPath]) -> Outcome<View> {
+    pub async fn view(&self, context: &CommandContext, paths: &[ClusterPath]) -> Outcome<View> {
         let client = context.client().await?;
         Ok(client.at(self.time(client, paths).await?).with_whole_trees())
     }

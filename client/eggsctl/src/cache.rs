@@ -46,11 +46,11 @@ pub struct CacheArgs {
     cache_ttl: Option<Duration>,
     /// Which file contents to cache [default: as before; in a new cache slow]
     #[arg(long, value_name = "WHICH", value_enum)]
-    cache: Option<Which>,
+    cache: Option<CachedContents>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Which {
+enum CachedContents {
     /// Only contents that are not stored on flash
     Slow,
     All,
@@ -65,7 +65,7 @@ impl CacheArgs {
         }
         let mut settings = CacheSettings::default();
         (settings.size, settings.ttl) = (self.cache_size, self.cache_ttl);
-        settings.flash = self.cache.map(|which| which == Which::All);
+        settings.flash = self.cache.map(|which| which == CachedContents::All);
         settings
     }
 
@@ -73,7 +73,8 @@ impl CacheArgs {
     pub fn arguments(&self) -> impl Iterator<Item = String> {
         let size = self.cache_size.map(|size| format!("--cache-size={size}"));
         let ttl = self.cache_ttl.map(|ttl| format!("--cache-ttl={}ns", ttl.as_nanos().min(u64::MAX.into())));
-        let which = self.cache.map(|which| if which == Which::All { "--cache=all" } else { "--cache=slow" });
+        let which =
+            self.cache.map(|which| if which == CachedContents::All { "--cache=all" } else { "--cache=slow" });
         [size, ttl, which.map(str::to_owned)].into_iter().flatten()
     }
 }

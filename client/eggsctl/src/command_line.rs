@@ -9,7 +9,7 @@ use eggs_daemon::config::{self, ConfigError};
 use futures_util::future::LocalBoxFuture;
 
 use crate::commands;
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::failure::Outcome;
 use crate::global::Global;
 
@@ -30,7 +30,7 @@ use crate::global::Global;
                   UTF-8 have their bytes in `name_hex` beside `name`; inodes are hexadecimal strings; times are\n\
                   nanoseconds since 1970 (`…_ns`) and RFC 3339."
 )]
-pub struct Cli {
+pub struct EggsctlCli {
     #[command(flatten)]
     pub global: Global,
     #[command(subcommand)]
@@ -40,14 +40,14 @@ pub struct Cli {
 /// Parses the arguments, and exits after printing help or a usage error. `mount` and `up` also read settings
 /// from a file and from environment variables. An error in those settings is returned with the name of its
 /// command.
-pub fn parse(mut arguments: Vec<OsString>) -> Result<Cli, (&'static str, ConfigError)> {
+pub fn parse(mut arguments: Vec<OsString>) -> Result<EggsctlCli, (&'static str, ConfigError)> {
     let cli = short_help::try_parse(&arguments).unwrap_or_else(|error| error.exit());
     let (name, prefix) = match &cli.command {
         Command::Mount(mount) if mount.is_typed() => ("mount", "EGGS_MOUNT_"),
         Command::Up(up) if up.is_typed() => ("up", "EGGS_UP_"),
         _ => return Ok(cli),
     };
-    let mut all = Cli::command();
+    let mut all = EggsctlCli::command();
     let given = all.try_get_matches_from_mut(&arguments).unwrap_or_else(|error| error.exit());
     let at = arguments.iter().skip(1).position(|argument| argument == name);
     if let (Some(command), Some(given), Some(at)) =
@@ -58,7 +58,7 @@ pub fn parse(mut arguments: Vec<OsString>) -> Result<Cli, (&'static str, ConfigE
         arguments.splice(at + 2..at + 2, more);
     }
     let given = all.get_matches_from(arguments);
-    let mut cli = Cli::from_arg_matches(&given).unwrap_or_else(|error| error.exit());
+    let mut cli = EggsctlCli::from_arg_matches(&given).unwrap_or_else(|error| error.exit());
     if let (Command::Up(up), Some(given)) = (&mut cli.command, given.subcommand_matches(name)) {
         up.note_defaults(given);
     }
@@ -66,14 +66,14 @@ pub fn parse(mut arguments: Vec<OsString>) -> Result<Cli, (&'static str, ConfigE
 }
 
 macro_rules! commands {
-    ($($heading:literal { $($(#[$doc:meta])* $variant:ident($module :ident) = $name:literal;)* })*) => {
+    ($($heading:literal { $($(#[$doc:meta])* $variant:ident($module:ident::$args:ident) = $name:literal;)* })*) => {
         /// The headings of `eggsctl -h`, each with the names of its commands.
         const HEADINGS: &[(&str, &[&str])] = &[$(($heading, &[$($name),*]),)*];
 
         /// One variant per command, in the order of the help.
         #[derive(Debug, Subcommand)]
         pub enum Command {
-            $($($(#[$doc])* #[command(name = $name)] $variant(commands::$module::$variant),)*)*
+            $($($(#[$doc])* #[command(name = $name)] $variant(commands::$module::$args),)*)*
         }
 
         impl Command {
@@ -84,7 +84,7 @@ macro_rules! commands {
 
             /// Runs the command. The future is a trait object, because a future that could be any command
             /// would duplicate the code of all commands wherever it is polled or dropped.
-            pub fn run(self, context: &Context) -> LocalBoxFuture<'_, Outcome> {
+            pub fn run(self, context: &CommandContext) -> LocalBoxFuture<'_, Outcome> {
                 match self { $($(Command::$variant(command) => Box::pin(command.run(context)),)*)* }
             }
         }
@@ -93,100 +93,100 @@ macro_rules! commands {
 
 commands! {
     "Start" {
-        Up(up ) = "up";
-        Down(down ) = "down";
-        Status(status ) = "status";
-        Doctor(doctor ) = "doctor";
-        Dashboard(dashboard ) = "dashboard";
-        Login(login ) = "login";
-        Logout(logout ) = "logout";
-        Whoami(whoami ) = "whoami";
+        Up(up::UpArgs) = "up";
+        Down(down::DownArgs) = "down";
+        Status(status::StatusArgs) = "status";
+        Doctor(doctor::DoctorArgs) = "doctor";
+        Dashboard(dashboard::DashboardCommandArgs) = "dashboard";
+        Login(login::LoginArgs) = "login";
+        Logout(logout::LogoutArgs) = "logout";
+        Whoami(whoami::WhoamiArgs) = "whoami";
     }
     "Files" {
-        Ls(ls ) = "ls";
-        Tree(tree ) = "tree";
-        Find(find ) = "find";
-        Stat(stat ) = "stat";
-        Cat(cat ) = "cat";
-        Put(put ) = "put";
-        Get(get ) = "get";
-        Sync(sync ) = "sync";
-        Cp(cp ) = "cp";
-        Mv(mv ) = "mv";
-        Rm(rm ) = "rm";
-        Mkdir(mkdir ) = "mkdir";
-        Rmdir(rmdir ) = "rmdir";
-        Ln(ln ) = "ln";
-        Readlink(readlink ) = "readlink";
-        Chmod(chmod ) = "chmod";
-        Chown(chown ) = "chown";
-        Touch(touch ) = "touch";
-        Publish(publish ) = "publish";
-        Checksum(checksum ) = "checksum";
+        Ls(ls::LsArgs) = "ls";
+        Tree(tree::TreeArgs) = "tree";
+        Find(find::FindArgs) = "find";
+        Stat(stat::StatArgs) = "stat";
+        Cat(cat::CatArgs) = "cat";
+        Put(put::PutArgs) = "put";
+        Get(get::GetArgs) = "get";
+        Sync(sync::SyncArgs) = "sync";
+        Cp(cp::CpArgs) = "cp";
+        Mv(mv::MvArgs) = "mv";
+        Rm(rm::RmArgs) = "rm";
+        Mkdir(mkdir::MkdirArgs) = "mkdir";
+        Rmdir(rmdir::RmdirArgs) = "rmdir";
+        Ln(ln::LnArgs) = "ln";
+        Readlink(readlink::ReadlinkArgs) = "readlink";
+        Chmod(chmod::ChmodArgs) = "chmod";
+        Chown(chown::ChownArgs) = "chown";
+        Touch(touch::TouchArgs) = "touch";
+        Publish(publish::PublishArgs) = "publish";
+        Checksum(checksum::ChecksumArgs) = "checksum";
     }
     "History" {
-        Log(log ) = "log";
-        Diff(diff ) = "diff";
-        Watch(watch ) = "watch";
-        Undelete(undelete ) = "undelete";
-        Snapshot(snapshot ) = "snapshot";
-        ObjectLock(object_lock ) = "object-lock";
-        Purge(purge ) = "purge";
-        Gc(gc ) = "gc";
+        Log(log::LogArgs) = "log";
+        Diff(diff::DiffArgs) = "diff";
+        Watch(watch::WatchArgs) = "watch";
+        Undelete(undelete::UndeleteArgs) = "undelete";
+        Snapshot(snapshot::SnapshotArgs) = "snapshot";
+        ObjectLock(object_lock::ObjectLockArgs) = "object-lock";
+        Purge(purge::PurgeArgs) = "purge";
+        Gc(gc::GcArgs) = "gc";
     }
     "Space" {
-        Df(df ) = "df";
-        Du(du ) = "du";
-        Quota(quota ) = "quota";
-        Policy(policy ) = "policy";
-        Restripe(restripe ) = "restripe";
+        Df(df::DfArgs) = "df";
+        Du(du::DuArgs) = "du";
+        Quota(quota::QuotaArgs) = "quota";
+        Policy(policy::PolicyArgs) = "policy";
+        Restripe(restripe::RestripeArgs) = "restripe";
     }
     "Mounts and programs" {
-        Mount(mount ) = "mount";
-        Umount(umount ) = "umount";
-        Mounts(mounts ) = "mounts";
-        Cache(cache ) = "cache";
-        S3(s3 ) = "s3";
-        Export(export ) = "export";
-        Lock(lock ) = "lock";
-        Key(key ) = "key";
-        Chaos(chaos ) = "chaos";
+        Mount(mount::MountArgs) = "mount";
+        Umount(umount::UmountArgs) = "umount";
+        Mounts(mounts::MountsArgs) = "mounts";
+        Cache(cache::CacheCommandArgs) = "cache";
+        S3(s3::S3Args) = "s3";
+        Export(export::ExportArgs) = "export";
+        Lock(lock::LockArgs) = "lock";
+        Key(key::KeyArgs) = "key";
+        Chaos(chaos::ChaosArgs) = "chaos";
     }
     "Access" {
-        User(user ) = "user";
-        Group(group ) = "group";
-        Grant(grant ) = "grant";
-        Revoke(revoke ) = "revoke";
-        Grants(grants ) = "grants";
-        Share(share ) = "share";
-        Close(close ) = "close";
+        User(user::UserArgs) = "user";
+        Group(group::GroupArgs) = "group";
+        Grant(grant::GrantArgs) = "grant";
+        Revoke(revoke::RevokeArgs) = "revoke";
+        Grants(grants::GrantsArgs) = "grants";
+        Share(share::ShareArgs) = "share";
+        Close(close::CloseArgs) = "close";
     }
     "Cluster" {
-        Host(host ) = "host";
-        Disk(disk ) = "disk";
-        Drain(host ) = "drain";
-        Shard(shard ) = "shard";
-        Repairs(repairs ) = "repairs";
-        Scrub(scrub ) = "scrub";
-        Backup(backup ) = "backup";
-        Restore(restore ) = "restore";
-        Recover(recover ) = "recover";
+        Host(host::HostCommandArgs) = "host";
+        Disk(disk::DiskArgs) = "disk";
+        Drain(host::Drain) = "drain";
+        Shard(shard::ShardArgs) = "shard";
+        Repairs(repairs::RepairsArgs) = "repairs";
+        Scrub(scrub::ScrubArgs) = "scrub";
+        Backup(backup::BackupArgs) = "backup";
+        Restore(restore::RestoreArgs) = "restore";
+        Recover(recover::RecoverArgs) = "recover";
     }
     "Diagnose" {
-        Top(top ) = "top";
-        Events(events ) = "events";
-        Verify(verify ) = "verify";
-        Why(why ) = "why";
-        Fsck(fsck ) = "fsck";
-        Txn(txn ) = "txn";
-        Bench(bench ) = "bench";
+        Top(top::TopArgs) = "top";
+        Events(events::EventsArgs) = "events";
+        Verify(verify::VerifyArgs) = "verify";
+        Why(why::WhyArgs) = "why";
+        Fsck(fsck::FsckArgs) = "fsck";
+        Txn(txn::TxnArgs) = "txn";
+        Bench(bench::BenchArgs) = "bench";
     }
     "Other" {
         #[command(hide = true)]
-        Complete(complete ) = "complete";
-        Completions(completions ) = "completions";
-        Man(man ) = "man";
-        CreateTestFile(create_test_file ) = "create-test-file";
+        Complete(complete::CompleteArgs) = "complete";
+        Completions(completions::CompletionsArgs) = "completions";
+        Man(man::ManArgs) = "man";
+        CreateTestFile(create_test_file::CreateTestFileArgs) = "create-test-file";
     }
 }
 
@@ -204,13 +204,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_line_is_sound() {
-        Cli::command().debug_assert();
+    fn clap_definition_is_valid() {
+        EggsctlCli::command().debug_assert();
     }
 
     #[test]
-    fn every_group_takes_both_names_for_listing_and_removing() {
-        let root = Cli::command();
+    fn every_group_accepts_both_spellings_of_list_and_remove() {
+        let root = EggsctlCli::command();
         let mut groups: Vec<_> = root.get_subcommands().collect();
         while let Some(group) = groups.pop() {
             let find = |name: &str| group.find_subcommand(name).map(clap::Command::get_name);
@@ -221,20 +221,20 @@ mod tests {
     }
 
     #[test]
-    fn a_broken_file_of_settings_is_reported_by_its_command() {
+    fn broken_config_file_is_reported_with_its_command_name() {
         let arguments = ["eggsctl", "up", "--config", "/dev/null/none"].map(OsString::from);
         assert_eq!(parse(arguments.to_vec()).unwrap_err().0, "up");
     }
 
     fn code(arguments: &[&str]) -> i32 {
-        match Cli::try_parse_from(std::iter::once(&"eggsctl").chain(arguments)) {
+        match EggsctlCli::try_parse_from(std::iter::once(&"eggsctl").chain(arguments)) {
             Ok(_) => 0,
             Err(error) => error.exit_code(),
         }
     }
 
     #[test]
-    fn what_makes_no_sense_is_usage() {
+    fn invalid_arguments_are_usage_errors() {
         for arguments in [
             &["mkdir"][..],
             &["mkdir", "relative"],
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_sense_is_taken() {
+    fn valid_arguments_are_accepted() {
         for arguments in [
             &["up", "--data", "d", "--listen", "127.0.0.1:0", "--disks", "3", "--detach"][..],
             &["up", "--replicas", "3", "--read-lease"],

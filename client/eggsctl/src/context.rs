@@ -17,20 +17,20 @@ use eggs_trees::{ClusterPath, Event, Trees};
 use tokio::net::TcpStream;
 
 use crate::cache::PeerArgs;
-use crate::failure::{Failure, Outcome, was_denied};
+use crate::failure::{CommandFailure, Outcome, was_denied};
 use crate::global::{Global, SecretArgs, data_directory};
 use crate::output::Out;
 use crate::printer::Printer;
 
 /// Time without a reply from the cluster after which a waiting message is printed.
-const FIRST_WORD: Duration = Duration::from_millis(700);
+const WAITING_MESSAGE_DELAY: Duration = Duration::from_millis(700);
 /// Delay of the waiting message if there are several addresses. Connecting takes a second or two longer if
 /// one of several hosts is unresponsive.
-const FIRST_WORD_OF_SEVERAL: Duration = Duration::from_secs(3);
+const WAITING_MESSAGE_DELAY_MULTI_HOST: Duration = Duration::from_secs(3);
 
 /// State of the running command. Each process has one.
 #[derive(Debug)]
-pub struct Context {
+pub struct CommandContext {
     pub out: Arc<Out>,
     pub global: Global,
     /// Builds the clap description of all commands, for shell completion and manual pages.
@@ -43,11 +43,11 @@ pub struct Context {
     no_secret: OnceLock<PathBuf>,
 }
 
-impl Context {
-    pub fn new(command: &'static str, global: Global, command_line: fn() -> clap::Command) -> Context {
+impl CommandContext {
+    pub fn new(command: &'static str, global: Global, command_line: fn() -> clap::Command) -> CommandContext {
         let out = Arc::new(Out::new(command, global.color));
         let (client, cache, peers, no_secret) = Default::default();
-        Context { out, global, command_line, client, cache, peers, no_secret }
+        CommandContext { out, global, command_line, client, cache, peers, no_secret }
     }
 
     /// Uses `cache` instead of the default cache. Call this before [`CommandContext::client`].
@@ -116,7 +116,7 @@ impl Context {
             None => self.connect_as_user().await?,
         };
         let Some(path) = self.find_secret(&client).await? else { return Ok(client) };
-        let secret = eggs_embedded::load_secret(&path).map_err(|error| Failure::refused("", error))?;
+        let secret = eggs_embedded::load_secret(&path).map_err(|error| CommandFailure::refused("", error))?;
         match self.connect(Some(secret)).await {
             // The secret belongs to another cluster. That could not be detected earlier, because a secret
             // that was copied into the directory has no file beside it that names its cluster.
@@ -124,7 +124,7 @@ impl Context {
                 let _ = self.no_secret.set(path);
                 Ok(client)
             }
-            connected => connected.map_err(Failure::from),
+            connected => connected.map_err(CommandFailure::from),
         }
     }
 
@@ -187,13 +187,13 @@ impl Context {
                 let with_secret = self.connect_with_secret(&path).await;
                 with_secret.or_else(|refused| connected.map_err(|_| refused))
             }
-            None => connected.map_err(Failure::from),
+            None => connected.map_err(CommandFailure::from),
         }
     }
 
     async fn connect_with_secret(&self, path: &Path) -> Outcome<Client> {
-        let secret = eggs_embedded::load_secret(path).map_err(|error| Failure::refused("", error))?;
-        self.connect(Some(secret)).await.map_err(Failure::from)
+        let secret = eggs_embedded::load_secret(path).map_err(|error| CommandFailure::refused("", error))?;
+        self.connect(Some(secret)).await.map_err(CommandFailure::from)
     }
 
     async fn connect(&self, secret: Option<ClusterSecret>) -> Result<Client, ClientError> {
@@ -201,21 +201,23 @@ impl Context {
         let timeout = self.global.timeout();
         let options = Options { shuckle: shuckle.clone(), timeout, secret, ..Options::default() };
         let started = Instant::now();
-        let client = self.patiently(&shuckle, timeout, ClientBuilder::from(options).connect()).await?;
+        let client =
+            self.with_waiting_message(&shuckle, timeout, ClientBuilder::from(options).connect()).await?;
         tracing::debug!(cluster = %client.cluster_id(), took = ?started.elapsed(), "connected");
         Ok(client)
     }
 
     /// Awaits `connecting`. If that takes long, prints a line on standard error that says what the command is
     /// waiting for. `timeout` is how long the connection attempt lasts, for the message.
-    pub async fn patiently<T>(
+    pub async fn with_waiting_message<T>(
         &self,
         shuckle: &[String],
         timeout: Duration,
         connecting: impl Future<Output = T>,
     ) -> T {
         let mut connecting = Box::pin(connecting);
-        let first_word = if shuckle.len() > 1 { FIRST_WORD_OF_SEVERAL } else { FIRST_WORD };
+        let first_word =
+            if shuckle.len() > 1 { WAITING_MESSAGE_DELAY_MULTI_HOST } else { WAITING_MESSAGE_DELAY };
         match tokio::time::timeout(first_word, &mut connecting).await {
             Ok(connected) => connected,
             Err(_) => {
@@ -289,12 +291,12 @@ impl Context {
 }
 
 /// Converts a client error into a failure about `subject`, the path that the user typed.
-pub fn failure(subject: impl fmt::Display, error: ClientError) -> Failure {
+pub fn failure(subject: impl fmt::Display, error: ClientError) -> CommandFailure {
     eggs_trees::Error::of(subject, error).into()
 }
 
 /// Like [`failure`], for a lock or key. If the parent directory is missing, the failure names that directory.
-pub async fn failure_in_directory(client: &Client, path: &ClusterPath, error: ClientError) -> Failure {
+pub async fn failure_in_directory(client: &Client, path: &ClusterPath, error: ClientError) -> CommandFailure {
     let directory = path.parent();
     // Check the directory itself, because a lock behind a dangling symbolic link also fails with "not found".
     if error.is_not_found()
@@ -332,7 +334,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_librarys_words_become_ours() {
+    fn client_errors_are_formatted_as_command_failures() {
         let refused = |path: &str| ClientError::Refused {
             kind: Refusal::Exists,
             reason: "file exists".into(),
@@ -358,11 +360,11 @@ mod tests {
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let addresses = [socket.local_addr().unwrap().to_string()];
-        let message = Context::waiting_message(&addresses, Duration::from_secs(30)).await;
+        let message = CommandContext::waiting_message(&addresses, Duration::from_secs(30)).await;
         assert!(message.ends_with("`eggsctl up` starts one"), "{message}");
 
         let _listener = socket.listen(1).unwrap();
-        let message = Context::waiting_message(&addresses, Duration::from_secs(30)).await;
+        let message = CommandContext::waiting_message(&addresses, Duration::from_secs(30)).await;
         assert!(message.ends_with("it may be busy or still starting"), "{message}");
     }
 }

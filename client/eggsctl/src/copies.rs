@@ -2,23 +2,25 @@
 
 use eggs_trees::{Copied, Event, Failed, NotKept};
 
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandFailure, Outcome};
 use crate::output::{Out, complain, count, size};
 
 /// Prints an event of a copy. `flags` names the options that must be added to the command to resume it, as in
 /// " with -T".
 pub fn print_event(command: &str, event: Event<'_>, flags: &str) {
     let (path, words) = match event {
-        Event::Skipped(why) => return Failure::from(why.clone()).print(command),
+        Event::Skipped(why) => return CommandFailure::from(why.clone()).print(command),
         Event::Retrying(why) => {
-            return Failure::refused(why.subject(), format_args!("{}; trying again", why.reason()))
+            return CommandFailure::refused(why.subject(), format_args!("{}; trying again", why.reason()))
                 .print(command);
         }
-        Event::Overwriting(path) => return Failure::refused(path.display(), "overwriting it").print(command),
+        Event::Overwriting(path) => {
+            return CommandFailure::refused(path.display(), "overwriting it").print(command);
+        }
         Event::Salvaged { path, missing, .. } => {
             for range in missing {
                 let words = format!("missing: {} bytes at offset {}", range.end - range.start, range.start);
-                Failure::refused(path, words).print(command);
+                CommandFailure::refused(path, words).print(command);
             }
             return;
         }
@@ -39,7 +41,7 @@ pub fn print_event(command: &str, event: Event<'_>, flags: &str) {
     };
     // Unlike failures, these messages are also printed after a signal, because they may explain how to
     // resume.
-    Failure::refused(path, words).line(command).inspect(|line| complain(line));
+    CommandFailure::refused(path, words).line(command).inspect(|line| complain(line));
 }
 
 /// Prints how many files were overwritten without being listed, and which attributes were not preserved.

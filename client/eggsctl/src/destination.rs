@@ -5,13 +5,13 @@ use eggs_client::{Client, Refusal};
 use eggs_trees::ClusterPath;
 
 use crate::context::failure;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandFailure, Outcome};
 
 /// Splits `paths` into the sources and the destination, which is the last path.
 pub fn split<P>(paths: &[P]) -> Outcome<(&[P], &P)> {
     match paths.split_last() {
         Some((destination, sources)) if !sources.is_empty() => Ok((sources, destination)),
-        _ => Err(Failure::Usage("a source and a destination are needed".to_owned())),
+        _ => Err(CommandFailure::Usage("a source and a destination are needed".to_owned())),
     }
 }
 
@@ -19,7 +19,9 @@ pub fn split<P>(paths: &[P]) -> Outcome<(&[P], &P)> {
 pub fn inside(source: &ClusterPath, destination: &ClusterPath) -> Outcome<ClusterPath> {
     match source.name() {
         Some(name) => Ok(destination.join(name)),
-        None => Err(Failure::refused(source, "the root directory cannot be moved or copied into another")),
+        None => {
+            Err(CommandFailure::refused(source, "the root directory cannot be moved or copied into another"))
+        }
     }
 }
 
@@ -31,11 +33,11 @@ pub async fn into_directory(
     exactly: bool,
 ) -> Outcome<bool> {
     if exactly && sources > 1 {
-        return Err(Failure::Usage("--no-target-directory takes one source".to_owned()));
+        return Err(CommandFailure::Usage("--no-target-directory takes one source".to_owned()));
     }
     let directory = !exactly && is_directory(client, destination).await?;
     if sources > 1 && !directory {
-        return Err(Failure::refused(destination, "not a directory"));
+        return Err(CommandFailure::refused(destination, "not a directory"));
     }
     Ok(directory)
 }

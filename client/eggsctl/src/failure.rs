@@ -63,7 +63,7 @@ pub fn stop_printing() {
 
 /// The reason why a command failed.
 #[derive(Debug, Clone)]
-pub enum Failure {
+pub enum CommandFailure {
     /// The operation was rejected. `subject` is the path, address or disk concerned.
     Refused { subject: String, reason: String },
     /// The command line is invalid or contradicts itself.
@@ -81,58 +81,62 @@ pub enum Failure {
 }
 
 /// The result type of commands.
-pub type Outcome<T = ()> = Result<T, Failure>;
+pub type Outcome<T = ()> = Result<T, CommandFailure>;
 
-impl Failure {
-    pub fn refused(subject: impl fmt::Display, reason: impl fmt::Display) -> Failure {
-        Failure::Refused { subject: subject.to_string(), reason: reason.to_string() }
+impl CommandFailure {
+    pub fn refused(subject: impl fmt::Display, reason: impl fmt::Display) -> CommandFailure {
+        CommandFailure::Refused { subject: subject.to_string(), reason: reason.to_string() }
     }
 
     /// Creates a failure for a local file or directory that could not be read or written.
-    pub fn io(subject: impl fmt::Display, error: &io::Error) -> Failure {
-        Failure::refused(subject, posix_words(error))
+    pub fn io(subject: impl fmt::Display, error: &io::Error) -> CommandFailure {
+        CommandFailure::refused(subject, posix_words(error))
     }
 
     /// Creates a failure for an error in writing to standard output.
-    pub fn output(error: &io::Error) -> Failure {
+    pub fn output(error: &io::Error) -> CommandFailure {
         if error.kind() == io::ErrorKind::BrokenPipe {
-            Failure::OutputClosed
+            CommandFailure::OutputClosed
         } else {
-            Failure::OutputFailed(format!("standard output: {}", posix_words(error)))
+            CommandFailure::OutputFailed(format!("standard output: {}", posix_words(error)))
         }
     }
 
     pub fn exit_code(&self) -> u8 {
         match self {
-            Failure::Refused { .. } | Failure::Reported | Failure::OutputFailed(_) => REFUSED,
-            Failure::Usage(_) => USAGE,
-            Failure::Unreachable(_) => UNREACHABLE,
-            Failure::Ended(code) => *code,
-            Failure::OutputClosed => DONE,
+            CommandFailure::Refused { .. } | CommandFailure::Reported | CommandFailure::OutputFailed(_) => {
+                REFUSED
+            }
+            CommandFailure::Usage(_) => USAGE,
+            CommandFailure::Unreachable(_) => UNREACHABLE,
+            CommandFailure::Ended(code) => *code,
+            CommandFailure::OutputClosed => DONE,
         }
     }
 
     /// Whether the remaining operands would fail, too.
     pub fn is_final(&self) -> bool {
-        !matches!(self, Failure::Refused { .. } | Failure::Reported)
+        !matches!(self, CommandFailure::Refused { .. } | CommandFailure::Reported)
     }
 
     /// Returns the reason as one line, without the subject. Empty if there is nothing to print.
     pub fn reason(&self) -> String {
         match self {
-            Failure::Refused { reason: words, .. }
-            | Failure::Usage(words)
-            | Failure::Unreachable(words)
-            | Failure::OutputFailed(words) => one_line(words),
-            Failure::Reported | Failure::Ended(_) | Failure::OutputClosed => String::new(),
+            CommandFailure::Refused { reason: words, .. }
+            | CommandFailure::Usage(words)
+            | CommandFailure::Unreachable(words)
+            | CommandFailure::OutputFailed(words) => one_line(words),
+            CommandFailure::Reported | CommandFailure::Ended(_) | CommandFailure::OutputClosed => {
+                String::new()
+            }
         }
     }
 
     /// Returns the line for standard error, or `None` if there is nothing to print.
     pub fn line(&self, command: &str) -> Option<String> {
         match self {
-            Failure::Reported | Failure::Ended(_) | Failure::OutputClosed => None,
-            Failure::Refused { subject, .. } if !subject.is_empty() => {
+            CommandFailure::Reported | CommandFailure::Ended(_) | CommandFailure::OutputClosed => None,
+            CommandFailure::Refused { subject, .. } if !subject.is_empty() => {
                 Some(format!("eggsctl: {command}: {}: {}", one_line(subject), self.reason()))
             }
             _ => Some(format!("eggsctl: {command}: {}", self.reason())),
@@ -147,8 +151,8 @@ impl Failure {
     }
 }
 
-impl From<eggs_trees::Error> for Failure {
-    fn from(error: eggs_trees::Error) -> Failure {
+impl From<eggs_trees::Error> for CommandFailure {
+    fn from(error: eggs_trees::Error) -> CommandFailure {
         if let Some(error) = error.client_error() {
             IS_CLUSTER_FULL.fetch_or(error.is_full(), Relaxed);
             IS_DENIED.fetch_or(error.refusal() == Some(Refusal::PermissionDenied), Relaxed);
@@ -157,7 +161,7 @@ impl From<eggs_trees::Error> for Failure {
             && error.kind() == ErrorKind::Refused
             && let Some(words) = CREATED_LATER.lock().get(error.subject())
         {
-            return Failure::refused("", words);
+            return CommandFailure::refused("", words);
         }
         let missing = Some(error.subject()).filter(|_| error.refusal() == Some(Refusal::NotFound));
         let in_mount = missing.and_then(|path| InMount::find(path.as_bytes())).map(|found| found.advice());
@@ -166,34 +170,34 @@ impl From<eggs_trees::Error> for Failure {
             None => error.reason().to_owned(),
         };
         match error.kind() {
-            ErrorKind::Invalid => Failure::Usage(reason),
-            ErrorKind::Unreachable => Failure::Unreachable(reason),
-            ErrorKind::Incomplete => Failure::Reported,
-            ErrorKind::Stopped => Failure::OutputClosed,
-            _ => Failure::refused(error.subject(), reason),
+            ErrorKind::Invalid => CommandFailure::Usage(reason),
+            ErrorKind::Unreachable => CommandFailure::Unreachable(reason),
+            ErrorKind::Incomplete => CommandFailure::Reported,
+            ErrorKind::Stopped => CommandFailure::OutputClosed,
+            _ => CommandFailure::refused(error.subject(), reason),
         }
     }
 }
 
 /// Converts an error that does not concern a particular path.
-impl From<ClientError> for Failure {
-    fn from(error: ClientError) -> Failure {
+impl From<ClientError> for CommandFailure {
+    fn from(error: ClientError) -> CommandFailure {
         eggs_trees::Error::of("", error).into()
     }
 }
 
-impl From<eggs_setup::Error> for Failure {
-    fn from(error: eggs_setup::Error) -> Failure {
+impl From<eggs_setup::Error> for CommandFailure {
+    fn from(error: eggs_setup::Error) -> CommandFailure {
         match error {
             eggs_setup::Error::Cluster(error) => error.into(),
             eggs_setup::Error::Wait(error) => error.into(),
-            error => Failure::refused("", error),
+            error => CommandFailure::refused("", error),
         }
     }
 }
 
-impl<S> From<Failed<S>> for Failure {
-    fn from(failed: Failed<S>) -> Failure {
+impl<S> From<Failed<S>> for CommandFailure {
+    fn from(failed: Failed<S>) -> CommandFailure {
         eggs_trees::Error::from(failed).into()
     }
 }
@@ -249,27 +253,27 @@ mod tests {
 
     #[test]
     fn messages_name_the_path_and_the_reason() {
-        let failure = Failure::refused("/data", "file exists");
+        let failure = CommandFailure::refused("/data", "file exists");
         assert_eq!(failure.line("mkdir").as_deref(), Some("eggsctl: mkdir: /data: file exists"));
         assert_eq!(failure.exit_code(), 1);
     }
 
     #[test]
-    fn io_errors_lose_their_number_and_capital() {
+    fn io_errors_are_lowercase_without_errno() {
         let error = io::Error::from_raw_os_error(2);
         assert_eq!(posix_words(&error), "no such file or directory");
         assert_eq!(posix_words(&io::Error::other("IO broke")), "IO broke");
     }
 
     #[test]
-    fn a_message_is_one_line_whatever_the_name() {
-        let failure = Failure::refused("/a\nb\x1b[31m", "no");
+    fn control_characters_in_names_are_escaped() {
+        let failure = CommandFailure::refused("/a\nb\x1b[31m", "no");
         assert_eq!(failure.line("ls").as_deref(), Some("eggsctl: ls: /a\\nb\\u{1b}[31m: no"));
     }
 
     #[test]
-    fn a_closed_pipe_is_no_failure() {
-        let failure = Failure::output(&io::Error::from(io::ErrorKind::BrokenPipe));
+    fn closed_pipe_is_not_a_failure() {
+        let failure = CommandFailure::output(&io::Error::from(io::ErrorKind::BrokenPipe));
         assert_eq!(failure.exit_code(), DONE);
         assert!(failure.line("ls").is_none());
     }

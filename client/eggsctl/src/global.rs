@@ -9,7 +9,7 @@ use eggs_client::Login;
 use eggs_daemon::registry::with_remembered;
 use eggs_trees::times;
 
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandFailure, Outcome};
 use crate::output::Color;
 
 /// Description of [`eggs_embedded::default_data`] for help texts.
@@ -99,5 +99,5 @@ pub struct SecretArgs {
 /// Returns the absolute path of the data directory of `up`: the typed path, else this user's default.
 pub fn data_directory(typed: Option<&Path>) -> Outcome<PathBuf> {
     let path = typed.map_or_else(eggs_embedded::default_data, Path::to_owned);
-    std::path::absolute(path).map_err(|error| Failure::io("data directory", &error))
+    std::path::absolute(path).map_err(|error| CommandFailure::io("data directory", &error))
 }

@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_in_a_mount_has_one_in_the_cluster() {
+    fn mount_path_maps_to_cluster_path() {
         let of =
             |local, source, root| InMount::of(Path::new(local), Path::new("/mnt"), source, Path::new(root));
         for (local, source, root, path) in [
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_relative_path_may_begin_above_the_working_directory() {
+    fn only_leading_dot_dot_is_resolved() {
         for (relative, local) in
             [("f", "/m/a/f"), ("../f", "/m/f"), ("../../..", "/"), ("l/../f", "/m/a/l/../f")]
         {

@@ -10,12 +10,12 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandFailure, Outcome};
 
 /// If a write stays blocked this long after a signal, the reader of the output is considered stalled and the
 /// process exits.
-const HELD_UP_AFTER: Duration = Duration::from_millis(500);
-const LOOKS: u32 = 10;
+const STALLED_AFTER: Duration = Duration::from_millis(500);
+const STALL_CHECKS: u32 = 10;
 
 /// Number of threads that are currently writing to a [`InterruptibleWriter`].
 static WRITING: AtomicUsize = AtomicUsize::new(0);
@@ -29,7 +29,7 @@ pub fn leave_to_command() {
 /// Awaits `work`, which cleans up when `stop` is cancelled. The first signal cancels `stop`, and the command
 /// exits when `work` finishes. A second signal ends the command immediately.
 pub async fn stopping<T>(stop: &CancellationToken, work: impl Future<Output = Outcome<T>>) -> Outcome<T> {
-    let mut signals = Signals::new().map_err(|error| Failure::io("signals", &error))?;
+    let mut signals = Signals::new().map_err(|error| CommandFailure::io("signals", &error))?;
     leave_to_command();
     let mut work = std::pin::pin!(work);
     let number = tokio::select! {
@@ -41,7 +41,7 @@ pub async fn stopping<T>(stop: &CancellationToken, work: impl Future<Output = Ou
         _ = work => {}
         _ = signals.next() => {}
     }
-    Err(Failure::Ended(128 + number))
+    Err(CommandFailure::Ended(128 + number))
 }
 
 /// Waits for a signal that terminates this process, and returns its number.
@@ -74,8 +74,8 @@ fn listen(starting: mpsc::Sender<()>, heard: oneshot::Sender<u8>) {
     crate::failure::stop_printing();
     let _ = heard.send(number);
     let mut held_up = 0;
-    while held_up < LOOKS {
-        thread::sleep(HELD_UP_AFTER / LOOKS);
+    while held_up < STALL_CHECKS {
+        thread::sleep(STALLED_AFTER / STALL_CHECKS);
         held_up = if WRITING.load(SeqCst) > 0 { held_up + 1 } else { 0 };
     }
     process::exit(128 + i32::from(number));
@@ -114,9 +114,9 @@ impl Signals {
 /// Wraps an output whose reader may stall, so that a signal terminates the process even while a write is
 /// blocked.
 #[derive(Debug)]
-pub struct Held<W>(pub W);
+pub struct InterruptibleWriter<W>(pub W);
 
-impl<W: Write> Held<W> {
+impl<W: Write> InterruptibleWriter<W> {
     fn during<T>(&mut self, write: impl FnOnce(&mut W) -> T) -> T {
         WRITING.fetch_add(1, SeqCst);
         let written = write(&mut self.0);
@@ -125,7 +125,7 @@ impl<W: Write> Held<W> {
     }
 }
 
-impl<W: Write> Write for Held<W> {
+impl<W: Write> Write for InterruptibleWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.during(|output| output.write(bytes))
     }

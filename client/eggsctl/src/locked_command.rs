@@ -21,8 +21,8 @@ use rustix::process::{
 use rustix::termios::{tcgetpgrp, tcsetpgrp};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::context::CommandContext;
+use crate::failure::{CommandFailure, Outcome};
 
 const PASSED_ON: [Signal; 7] =
     [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM, Signal::USR1, Signal::USR2, Signal::WINCH];
@@ -40,9 +40,10 @@ const NOT_FOUND: u8 = 127;
 
 /// Runs the command `words`, then releases `guard`. The outcome is the exit code of the command, unless the
 /// guard was lost.
-pub async fn run(context: &Context, path: &ClusterPath, guard: Guard, words: &[OsString]) -> Outcome {
-    let failed = |error: &io::Error| Failure::io(words[0].display(), error);
-    let mut job = Job::start(words, &guard).map_err(|error| not_started(context, &words[0], &error))?;
+pub async fn run(context: &CommandContext, path: &ClusterPath, guard: Guard, words: &[OsString]) -> Outcome {
+    let failed = |error: &io::Error| CommandFailure::io(words[0].display(), error);
+    let mut job =
+        LockedProcessGroup::start(words, &guard).map_err(|error| not_started(context, &words[0], &error))?;
     let code = job.supervise(&guard).await.map_err(|error| failed(&error))?;
     drop(job);
     let was_held = guard.is_held();
@@ -53,18 +54,18 @@ pub async fn run(context: &Context, path: &ClusterPath, guard: Guard, words: &[O
         _ => !was_held,
     };
     let Some(code) = code.filter(|_| !is_lost) else {
-        return Err(Failure::refused(path, "lost while the command ran"));
+        return Err(CommandFailure::refused(path, "lost while the command ran"));
     };
     if !matches!(released, Ok(Ok(()))) {
         context.out.remark(format_args!("{path}: could not be given back, and will expire"));
     }
-    if code == 0 { Ok(()) } else { Err(Failure::Ended(code)) }
+    if code == 0 { Ok(()) } else { Err(CommandFailure::Ended(code)) }
 }
 
 /// Prints why a program could not be started, and returns the exit code that a shell would use.
-pub fn not_started(context: &Context, program: &OsStr, error: &io::Error) -> Failure {
-    Failure::io(program.display(), error).print(context.out.command);
-    Failure::Ended(if error.kind() == io::ErrorKind::NotFound { NOT_FOUND } else { NOT_RUNNABLE })
+pub fn not_started(context: &CommandContext, program: &OsStr, error: &io::Error) -> CommandFailure {
+    CommandFailure::io(program.display(), error).print(context.out.command);
+    CommandFailure::Ended(if error.kind() == io::ErrorKind::NotFound { NOT_FOUND } else { NOT_RUNNABLE })
 }
 
 /// Arranges for the command to be killed when the thread that spawns it exits. That must be the main thread,
@@ -79,7 +80,7 @@ pub fn die_with_parent(command: &mut Command) {
     unsafe { command.pre_exec(ask_for_signal) };
 }
 
-struct Job {
+struct LockedProcessGroup {
     group: Pid,
     watchdog: Child,
     signals: SelectAll<LocalBoxStream<'static, Signal>>,
@@ -90,8 +91,8 @@ struct Job {
     is_done: bool,
 }
 
-impl Job {
-    fn start(words: &[OsString], guard: &Guard) -> io::Result<Job> {
+impl LockedProcessGroup {
+    fn start(words: &[OsString], guard: &Guard) -> io::Result<LockedProcessGroup> {
         let mut signals = SelectAll::new();
         // Install no handlers for ignored signals, so that the command inherits what `nohup` has set.
         let passed_on = PASSED_ON.into_iter().filter(|&kind| !is_ignored(kind));
@@ -114,8 +115,9 @@ impl Job {
         die_with_parent(&mut command);
         let group = Pid::from_child(&command.spawn()?);
         let terminal = File::open("/dev/tty").ok();
-        let mut job = Job { group, watchdog, signals, terminal, wants_terminal: false, is_done: false };
-        job.tell_watchdog(group.as_raw_pid())?;
+        let mut job =
+            LockedProcessGroup { group, watchdog, signals, terminal, wants_terminal: false, is_done: false };
+        job.notify_watchdog(group.as_raw_pid())?;
         for kind in [libc::SIGTTIN, libc::SIGTTOU] {
             // SAFETY: no handler is installed. The signals are ignored because renewals must continue while
             // the command has the terminal, and this process must be able to take the terminal back.
@@ -136,7 +138,7 @@ impl Job {
             ));
         let mut is_warned = false;
         loop {
-            if let Some(code) = self.look()? {
+            if let Some(code) = self.poll_exit()? {
                 self.is_done = !is_warned && guard.is_held();
                 return Ok((!is_warned).then_some(code));
             }
@@ -154,7 +156,7 @@ impl Job {
     }
 
     /// Returns the exit code if the command has exited. Resumes the command if the terminal has stopped it.
-    fn look(&mut self) -> io::Result<Option<u8>> {
+    fn poll_exit(&mut self) -> io::Result<Option<u8>> {
         while let Some((_, status)) = waitpid(Some(self.group), WaitOptions::NOHANG | WaitOptions::UNTRACED)?
         {
             if let Some(code) =
@@ -191,12 +193,12 @@ impl Job {
         }
     }
 
-    fn tell_watchdog(&mut self, line: impl std::fmt::Display) -> io::Result<()> {
+    fn notify_watchdog(&mut self, line: impl std::fmt::Display) -> io::Result<()> {
         self.watchdog.stdin.iter_mut().try_for_each(|input| input.write_all(format!("{line}\n").as_bytes()))
     }
 }
 
-impl Drop for Job {
+impl Drop for LockedProcessGroup {
     fn drop(&mut self) {
         if !self.is_done {
             self.signal(Signal::KILL);
@@ -208,7 +210,7 @@ impl Drop for Job {
             // terminal.
             let _ = kill_process_group(own, Signal::CONT);
         }
-        let _ = self.tell_watchdog("ended");
+        let _ = self.notify_watchdog("ended");
         let _ = self.watchdog.wait();
     }
 }

@@ -46,8 +46,8 @@ pub fn start(verbose: u8) {
 
 /// Starts logging for `up`: messages of level info and above go to the log file, and warnings also go to
 /// standard error.
-pub fn start_up(verbose: u8, background: bool) -> LogFile {
-    let file = LogFile::default();
+pub fn start_up(verbose: u8, background: bool) -> DeferredLogFile {
+    let file = DeferredLogFile::default();
     let everything = if verbose == 0 { "info" } else { "debug" };
     let writer = file.clone();
     let to_file =
@@ -96,7 +96,7 @@ pub fn leave_terminal(log: &Path) -> io::Result<()> {
 
 /// A log that is buffered in memory until its file is opened.
 #[derive(Debug, Clone, Default)]
-pub struct LogFile(Arc<Mutex<Sink>>);
+pub struct DeferredLogFile(Arc<Mutex<Sink>>);
 
 #[derive(Debug)]
 enum Sink {
@@ -110,9 +110,9 @@ impl Default for Sink {
     }
 }
 
-impl LogFile {
+impl DeferredLogFile {
     /// Sends the log to a file from now on. Whenever the file gets too large, it is renamed to `NAME.1`.
-    pub fn go_on_in(&self, path: &Path) -> io::Result<()> {
+    pub fn switch_to_file(&self, path: &Path) -> io::Result<()> {
         if let Some(directory) = path.parent() {
             std::fs::create_dir_all(directory)?;
         }
@@ -126,7 +126,7 @@ impl LogFile {
     }
 }
 
-impl Write for LogFile {
+impl Write for DeferredLogFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match &mut *self.0.lock() {
             Sink::Held(held) => {

@@ -43,9 +43,9 @@ use std::time::Duration;
 
 use clap::CommandFactory as _;
 
-use crate::command_line::{Cli, Command};
-use crate::context::Context;
-use crate::failure::{DONE, Failure};
+use crate::command_line::{Command, EggsctlCli};
+use crate::context::CommandContext;
+use crate::failure::{CommandFailure, DONE};
 
 #[cfg(test)]
 eggs_testkit::isolate_process!();
@@ -64,13 +64,15 @@ fn main() -> ExitCode {
         Ok(None) => return ExitCode::SUCCESS,
         Err(failure) => return report(&failure, "mount").into(),
     };
-    let Cli { global, command } = match command_line::parse(arguments) {
+    let EggsctlCli { global, command } = match command_line::parse(arguments) {
         Ok(cli) => cli,
-        Err((name, error)) => return report(&Failure::Usage(error.to_string()), name).into(),
+        Err((name, error)) => return report(&CommandFailure::Usage(error.to_string()), name).into(),
     };
     let name = command.name();
     match logs::check() {
-        Err(why) if matches!(command, Command::Up(_)) => return report(&Failure::Usage(why), name).into(),
+        Err(why) if matches!(command, Command::Up(_)) => {
+            return report(&CommandFailure::Usage(why), name).into();
+        }
         // Only warn, because scripts that set an invalid log filter worked with 0.2.0.
         Err(why) => output::complain(&format!("eggsctl: {name}: warning: ignoring {why}")),
         Ok(()) => {}
@@ -83,9 +85,9 @@ fn main() -> ExitCode {
     }
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
-        Err(error) => return report(&Failure::io("cannot start threads", &error), name).into(),
+        Err(error) => return report(&CommandFailure::io("cannot start threads", &error), name).into(),
     };
-    let context = Context::new(name, global, Cli::command);
+    let context = CommandContext::new(name, global, EggsctlCli::command);
     let code = runtime.block_on(run(command, &context));
     // A task that reads standard input may never finish, so do not wait for it. All other tasks have
     // finished.
@@ -93,7 +95,7 @@ fn main() -> ExitCode {
     ExitCode::from(code)
 }
 
-async fn run(command: Command, context: &Context) -> u8 {
+async fn run(command: Command, context: &CommandContext) -> u8 {
     let is_service = command.is_service();
     let outcome = if is_service {
         command.run(context).await
@@ -122,7 +124,7 @@ async fn run(command: Command, context: &Context) -> u8 {
 }
 
 /// Prints a failure, and returns its exit code.
-fn report(failure: &Failure, command: &str) -> u8 {
+fn report(failure: &CommandFailure, command: &str) -> u8 {
     failure.print(command);
     failure.exit_code()
 }

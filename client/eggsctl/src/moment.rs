@@ -8,14 +8,14 @@ use eggs_trees::path::quoted;
 use eggs_trees::times::{self, Typed, typed_duration};
 use eggs_trees::{ClusterPath, Moment};
 
-use crate::failure::{Failure, Outcome, note_created_later};
+use crate::failure::{CommandFailure, Outcome, note_created_later};
 use crate::stderr::warn;
 
 /// Time after which a command stops checking further paths for whether they were created after `--at`.
 const EXPLAINING_MAX: Duration = Duration::from_secs(1);
 /// The check of one path may take `--timeout` divided by this number. A busy cluster may need several
 /// seconds.
-const LOOKS_PER_TIMEOUT: u32 = 3;
+const LOOKUP_TIMEOUT_DIVISOR: u32 = 3;
 
 /// Warns that a short number without a unit means nanoseconds since 1970, which few users intend.
 fn warn_of_number(time: &Typed) {
@@ -43,7 +43,7 @@ pub fn typed_lock(text: &str) -> Result<Duration, String> {
 pub fn check_unconfirmed_lock(lasts: Option<Duration>) -> Outcome {
     if lasts > Some(LOCK_UNASKED_MAX) {
         let words = "no login can shorten a lock or free its space: add --yes to lock for more than a year";
-        return Err(Failure::Usage(words.to_owned()));
+        return Err(CommandFailure::Usage(words.to_owned()));
     }
     Ok(())
 }
@@ -110,7 +110,7 @@ fn typed_age(text: &str) -> Result<Duration, String> {
 /// so. This does not fail by itself, because some commands accept such paths.
 pub async fn note_missing(view: &View, paths: &[ClusterPath]) {
     let started = Instant::now();
-    let look_max = view.client().options().timeout / LOOKS_PER_TIMEOUT;
+    let look_max = view.client().options().timeout / LOOKUP_TIMEOUT_DIVISOR;
     for path in paths.iter().take_while(|_| started.elapsed() < EXPLAINING_MAX) {
         if let Ok(Ok(Some(later))) = tokio::time::timeout(look_max, created_later(view, path)).await {
             note_created_later(path, &later, view.time());
@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lifetime_is_a_duration_or_a_date() {
+    fn lifetime_accepts_duration_or_date() {
         assert_eq!(typed_lifetime("2h"), Ok(Duration::from_secs(7200)));
         assert!(typed_lifetime("2200-06-30").unwrap() > AHEAD_MAX);
         for (text, words) in

@@ -13,7 +13,7 @@ use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::path::Path;
 
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandFailure, Outcome};
 
 const MOUNT: &str = "mount.eggsfs";
 const REMOUNT: &str = "mount.fuse.eggsfs";
@@ -39,7 +39,7 @@ const REFUSED: &[(&str, &str)] = &[
 
 /// The command line that mount(8) or umount(8) passes to the helper.
 #[derive(Default)]
-struct Line {
+struct MountHelperArgs {
     operands: Vec<OsString>,
     /// The values of `-o`, each a comma-separated list.
     options: Vec<OsString>,
@@ -48,9 +48,9 @@ struct Line {
     namespace: Option<OsString>,
 }
 
-impl Line {
-    fn read(given: Vec<OsString>) -> Outcome<Line> {
-        let mut line = Line::default();
+impl MountHelperArgs {
+    fn read(given: Vec<OsString>) -> Outcome<MountHelperArgs> {
+        let mut line = MountHelperArgs::default();
         let mut given = given.into_iter().skip(1);
         while let Some(argument) = given.next() {
             match argument.to_str() {
@@ -65,7 +65,7 @@ impl Line {
         }
         match line.namespace {
             Some(_) => {
-                Err(Failure::Usage("-N is not supported: run this under `nsenter --mount`".to_owned()))
+                Err(CommandFailure::Usage("-N is not supported: run this under `nsenter --mount`".to_owned()))
             }
             None => Ok(line),
         }
@@ -77,8 +77,8 @@ impl Line {
 pub fn arguments(given: Vec<OsString>) -> Outcome<Option<Vec<OsString>>> {
     let program = given.first().and_then(|program| Path::new(program).file_name()?.to_str());
     match program {
-        Some(MOUNT | REMOUNT) => mount(Line::read(given)?),
-        Some(UMOUNT) => Ok(Some(umount(Line::read(given)?))),
+        Some(MOUNT | REMOUNT) => mount(MountHelperArgs::read(given)?),
+        Some(UMOUNT) => Ok(Some(umount(MountHelperArgs::read(given)?))),
         Some(CHAOS) => Ok(Some(
             ["eggsctl".into(), "chaos".into()].into_iter().chain(given.into_iter().skip(1)).collect(),
         )),
@@ -86,10 +86,10 @@ pub fn arguments(given: Vec<OsString>) -> Outcome<Option<Vec<OsString>>> {
     }
 }
 
-fn mount(line: Line) -> Outcome<Option<Vec<OsString>>> {
+fn mount(line: MountHelperArgs) -> Outcome<Option<Vec<OsString>>> {
     // mount(8) always passes both the source and the mountpoint, and never long options such as `--help`.
     if line.operands.len() < 2 || line.letters.contains('-') {
-        return Err(Failure::Usage(USAGE.to_owned()));
+        return Err(CommandFailure::Usage(USAGE.to_owned()));
     }
     if line.letters.contains('f') {
         return Ok(None);
@@ -105,7 +105,7 @@ fn mount(line: Line) -> Outcome<Option<Vec<OsString>>> {
         let place = Path::new(&line.operands[1]);
         return eggs_mount::remount(place, &words)
             .map(|()| None)
-            .map_err(|error| Failure::io(place.display(), &error));
+            .map_err(|error| CommandFailure::io(place.display(), &error));
     }
     let mut arguments: Vec<OsString> = vec!["eggsctl".into(), "mount".into()];
     arguments.extend(line.letters.contains('v').then(|| "-v".into()));
@@ -130,7 +130,7 @@ fn mount(line: Line) -> Outcome<Option<Vec<OsString>>> {
     Ok(Some(arguments))
 }
 
-fn umount(line: Line) -> Vec<OsString> {
+fn umount(line: MountHelperArgs) -> Vec<OsString> {
     let mut arguments: Vec<OsString> = vec!["eggsctl".into(), "umount".into()];
     arguments.extend(line.letters.contains('l').then(|| "--lazy".into()));
     arguments.extend(line.letters.contains('f').then(|| "--force".into()));
@@ -149,7 +149,7 @@ fn option(option: &[u8]) -> Outcome<Option<OsString>> {
         return Ok(None);
     }
     if let Some((name, reason)) = REFUSED.iter().find(|(refused, _)| refused.as_bytes() == name) {
-        return Err(Failure::Usage(format!("option '{name}' is not supported: {reason}")));
+        return Err(CommandFailure::Usage(format!("option '{name}' is not supported: {reason}")));
     }
     let renamed = RENAMED.iter().find(|(theirs, _)| theirs.as_bytes() == name);
     let name: Vec<u8> = match renamed {
@@ -162,7 +162,7 @@ fn option(option: &[u8]) -> Outcome<Option<OsString>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command_line::{Cli, Command};
+    use crate::command_line::{Command, EggsctlCli};
     use clap::Parser as _;
 
     fn words(line: &str) -> Outcome<Option<Vec<String>>> {
@@ -174,13 +174,13 @@ mod tests {
     }
 
     #[test]
-    fn other_names_are_left_as_they_are() {
+    fn arguments_are_unchanged_for_other_program_names() {
         let line = "/usr/bin/eggsctl mount /m -o ro";
         assert_eq!(words(line).unwrap().unwrap().join(" "), line);
     }
 
     #[test]
-    fn lines_of_fstab_become_commands() {
+    fn fstab_lines_translate_to_mount_commands() {
         for (line, command) in [
             ("h:5000:/a /m -o rw", "eggsctl mount --shuckle h:5000 -- /m /a"),
             (
@@ -203,11 +203,11 @@ mod tests {
         ] {
             let words = words(&format!("/sbin/mount.eggsfs {line}")).unwrap().unwrap();
             assert_eq!(words.join(" "), command);
-            assert!(matches!(Cli::try_parse_from(words).unwrap().command, Command::Mount(_)));
+            assert!(matches!(EggsctlCli::try_parse_from(words).unwrap().command, Command::Mount(_)));
         }
         assert_eq!(words("mount.eggsfs h:1:/ /m -f").unwrap(), None);
         let unknown = words("mount.eggsfs h:1:/ /m -o nonsense").unwrap().unwrap();
-        assert!(Cli::try_parse_from(unknown).is_err());
+        assert!(EggsctlCli::try_parse_from(unknown).is_err());
         for (name, _) in REFUSED {
             let refused = words(&format!("mount.eggsfs h:1:/ /m -o rw,{name}")).unwrap_err();
             assert!(refused.line("mount").unwrap().contains(name));
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_mountpoint_nothing_is_mounted() {
+    fn missing_mountpoint_is_a_usage_error() {
         for line in ["", " --help", " h:1:/", " h:1:/ -o ro", " h:1:/ /m --read-only"] {
             let refused = words(&format!("mount.eggsfs{line}")).unwrap_err();
             assert_eq!(refused.exit_code(), 2, "{line}");
@@ -224,14 +224,14 @@ mod tests {
     }
 
     #[test]
-    fn umount_calls_the_command_that_waits() {
+    fn umount_helper_translates_to_eggsctl_umount() {
         for (line, command) in [
             ("/m", "eggsctl umount -- /m"),
             ("/m -v -lf -t fuse.eggsfs", "eggsctl umount --lazy --force -- /m"),
         ] {
             let words = words(&format!("/sbin/umount.fuse.eggsfs {line}")).unwrap().unwrap();
             assert_eq!(words.join(" "), command);
-            assert!(matches!(Cli::try_parse_from(words).unwrap().command, Command::Umount(_)));
+            assert!(matches!(EggsctlCli::try_parse_from(words).unwrap().command, Command::Umount(_)));
         }
     }
 }

@@ -19,8 +19,8 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::failure::{Failure, Outcome};
-use crate::interrupt::Held;
+use crate::failure::{CommandFailure, Outcome};
+use crate::interrupt::InterruptibleWriter;
 pub use crate::stderr::{complain, set_bar, take_bar, warn};
 
 /// When output is coloured.
@@ -46,10 +46,10 @@ pub struct Out {
     has_rows: AtomicBool,
     has_failed: AtomicBool,
     /// The error of the first failed write. All later writes return the same error.
-    broken: OnceLock<Failure>,
+    broken: OnceLock<CommandFailure>,
 }
 
-type Writer = BufWriter<Held<Stdout>>;
+type Writer = BufWriter<InterruptibleWriter<Stdout>>;
 
 impl Out {
     pub fn new(command: &'static str, color: Color) -> Out {
@@ -59,7 +59,7 @@ impl Out {
             Color::Never => false,
             Color::Auto => terminal && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty()),
         };
-        let writer = Mutex::new(BufWriter::with_capacity(64 << 10, Held(io::stdout())));
+        let writer = Mutex::new(BufWriter::with_capacity(64 << 10, InterruptibleWriter(io::stdout())));
         let (has_rows, has_failed, broken) = Default::default();
         Out { command, writer, terminal, color, has_rows, has_failed, broken }
     }
@@ -68,7 +68,7 @@ impl Out {
         if !self.is_broken()
             && let Err(error) = write(&mut self.writer.lock())
         {
-            let _ = self.broken.set(Failure::output(&error));
+            let _ = self.broken.set(CommandFailure::output(&error));
         }
         self.broken.get().cloned().map_or(Ok(()), Err)
     }
@@ -132,7 +132,7 @@ impl Out {
     }
 
     /// Marks the command as failed, and prints `failure` after flushing all output so far.
-    pub fn refuse(&self, failure: &Failure) {
+    pub fn refuse(&self, failure: &CommandFailure) {
         self.fail();
         let _ = self.flush();
         failure.print(self.command);
@@ -141,7 +141,7 @@ impl Out {
     /// Handles the result of one operand. A rejection is printed and becomes `None`, so that the command
     /// continues with the remaining operands, as `rm` and `cat` do. A failure that would affect all operands
     /// is returned.
-    pub fn note<T>(&self, result: Result<T, impl Into<Failure>>) -> Outcome<Option<T>> {
+    pub fn note<T>(&self, result: Result<T, impl Into<CommandFailure>>) -> Outcome<Option<T>> {
         match result.map_err(Into::into) {
             Err(failure) if !failure.is_final() => {
                 self.refuse(&failure);
@@ -164,14 +164,16 @@ impl Out {
     /// ignored.
     pub fn finish(&self, outcome: Outcome, is_service: bool) -> Outcome {
         match (outcome, self.flush()) {
-            (Ok(()) | Err(Failure::OutputClosed), Err(failure @ Failure::OutputFailed(_))) if !is_service => {
+            (Ok(()) | Err(CommandFailure::OutputClosed), Err(failure @ CommandFailure::OutputFailed(_)))
+                if !is_service =>
+            {
                 Err(failure)
             }
-            (Ok(()) | Err(Failure::OutputClosed), _) if self.has_failed.load(Relaxed) => {
-                Err(Failure::Reported)
+            (Ok(()) | Err(CommandFailure::OutputClosed), _) if self.has_failed.load(Relaxed) => {
+                Err(CommandFailure::Reported)
             }
-            (Err(failure), Err(lost @ Failure::OutputFailed(_)))
-                if !is_service && !matches!(failure, Failure::OutputFailed(_)) =>
+            (Err(failure), Err(lost @ CommandFailure::OutputFailed(_)))
+                if !is_service && !matches!(failure, CommandFailure::OutputFailed(_)) =>
             {
                 lost.print(self.command);
                 Err(failure)
@@ -410,17 +412,17 @@ mod tests {
     use eggs_proto::ShardId;
 
     #[test]
-    fn operands_after_a_refusal_are_still_done() {
+    fn remaining_operands_run_after_a_rejected_one() {
         let out = Out::new("rm", Color::Never);
         let note = |outcome: Outcome| out.note(outcome);
-        note(Err(Failure::refused("/a", "no such file or directory"))).unwrap();
+        note(Err(CommandFailure::refused("/a", "no such file or directory"))).unwrap();
         note(Ok(())).unwrap();
-        assert!(note(Err(Failure::Unreachable("x".into()))).is_err());
-        assert!(matches!(out.finish(Ok(()), false), Err(Failure::Reported)));
+        assert!(note(Err(CommandFailure::Unreachable("x".into()))).is_err());
+        assert!(matches!(out.finish(Ok(()), false), Err(CommandFailure::Reported)));
     }
 
     #[test]
-    fn permissions_read_as_in_ls() {
+    fn permissions_are_formatted_like_ls() {
         let inode = |kind| InodeId::new(kind, ShardId(1), 1);
         assert_eq!(permissions(inode(InodeType::Directory), 0o755), "drwxr-xr-x");
         assert_eq!(permissions(inode(InodeType::File), 0o4751), "-rwsr-x--x");
@@ -432,7 +434,7 @@ mod tests {
     }
 
     #[test]
-    fn json_names_lose_nothing() {
+    fn non_utf8_json_names_include_hex() {
         assert_eq!(JsonName::of(b"a"), JsonName { name: "a".into(), name_hex: None });
         let name = JsonName::of(b"a\xff");
         assert_eq!(name.name_hex.as_deref(), Some("61ff"));
@@ -440,7 +442,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_and_shares() {
+    fn sizes_percentages_and_modes_are_formatted() {
         assert_eq!(size(0), "0 B");
         assert_eq!(size(3 << 29), "1.5 GiB");
         assert_eq!(percent(1, 0), "-");
@@ -449,7 +451,7 @@ mod tests {
     }
 
     #[test]
-    fn tables_have_no_frames() {
+    fn tables_have_no_borders() {
         let rows = [["a", "1"], ["longer", "1000"]].map(|row| row.map(String::from));
         assert_eq!(table(["NAME", "SIZE"], &[1], rows), "NAME    SIZE\na          1\nlonger  1000");
     }

@@ -6,7 +6,7 @@ use eggs_trees::OwnDirectory;
 use eggs_trees::path::escape;
 use serde_json::{Value, json};
 
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::failure::Outcome;
 use crate::output::{size, stored_remark, table, with_path};
 use crate::roles::state;
@@ -21,7 +21,7 @@ pub struct OwnPart {
 }
 
 impl OwnPart {
-    pub async fn read(context: &Context, client: &Client) -> Outcome<OwnPart> {
+    pub async fn read(context: &CommandContext, client: &Client) -> Outcome<OwnPart> {
         let directories = context.trees().await?.own_directories().await?;
         let free_bytes = client.room().await?.map(|room| room.space_for(&Default::default()).available);
         if let Some(remark) = directories.iter().find_map(|own| stored_remark(own.usage.as_ref()?)) {

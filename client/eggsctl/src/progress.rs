@@ -15,12 +15,12 @@ const REDRAWN_EVERY: Duration = Duration::from_millis(100);
 
 /// Guard that removes the progress bar when it is dropped.
 #[derive(Debug)]
-pub struct Shown {
+pub struct ProgressBarGuard {
     task: Option<JoinHandle<()>>,
 }
 
 /// Starts a progress bar if standard error is a terminal. Must be called within a Tokio runtime.
-pub fn start() -> (Progress, Shown) {
+pub fn start() -> (Progress, ProgressBarGuard) {
     let progress = Progress::new();
     let task = std::io::stderr().is_terminal().then(|| {
         // Read the counts once up front: operations add up the sizes of local trees, and track the path being
@@ -28,10 +28,10 @@ pub fn start() -> (Progress, Shown) {
         progress.counts();
         tokio::spawn(show(progress.clone()))
     });
-    (progress, Shown { task })
+    (progress, ProgressBarGuard { task })
 }
 
-impl Drop for Shown {
+impl Drop for ProgressBarGuard {
     fn drop(&mut self) {
         if let Some(task) = self.task.take() {
             task.abort();
@@ -43,7 +43,7 @@ impl Drop for Shown {
 /// A status line that shows the progress of a wait. On a terminal it is updated in place. Elsewhere a new
 /// line is printed periodically.
 #[derive(Debug)]
-pub struct Line {
+pub struct ProgressLine {
     bar: Option<ProgressBar>,
     said: Option<(Instant, String)>,
 }
@@ -51,15 +51,15 @@ pub struct Line {
 /// Minimum time between status lines when they cannot be updated in place.
 const LINES_EVERY: Duration = Duration::from_secs(5);
 
-impl Line {
-    pub fn start() -> Line {
+impl ProgressLine {
+    pub fn start() -> ProgressLine {
         let bar = std::io::stderr().is_terminal().then(|| {
             let bar = ProgressBar::new_spinner();
             bar.enable_steady_tick(REDRAWN_EVERY);
             crate::output::set_bar(bar.clone());
             bar
         });
-        Line { bar, said: None }
+        ProgressLine { bar, said: None }
     }
 
     pub fn say(&mut self, text: &str) {
@@ -75,7 +75,7 @@ impl Line {
     }
 }
 
-impl Drop for Line {
+impl Drop for ProgressLine {
     fn drop(&mut self) {
         if self.bar.is_some() {
             crate::output::take_bar();
@@ -105,7 +105,7 @@ async fn show(progress: Progress) {
             bar.set_message(words);
         } else {
             let before = counts.bytes_resumed.min(bytes);
-            bar.set_message(rest(files, bytes - before, total - before, started.elapsed()));
+            bar.set_message(speed_and_eta(files, bytes - before, total - before, started.elapsed()));
             bar.set_style(with_bytes.clone());
             bar.set_length(total);
             bar.set_position(bytes);
@@ -115,7 +115,7 @@ async fn show(progress: Progress) {
 }
 
 /// Formats the number of finished files, the average speed, and the time left at that speed.
-fn rest(files: u64, bytes: u64, total: u64, elapsed: Duration) -> String {
+fn speed_and_eta(files: u64, bytes: u64, total: u64, elapsed: Duration) -> String {
     let files = if files > 0 { count(files, "file", "files") + "  " } else { String::new() };
     let per_second = bytes as f64 / elapsed.as_secs_f64().max(0.001);
     let speed = format!("{files}{}/s", crate::output::size(per_second as u64));
@@ -127,7 +127,7 @@ fn rest(files: u64, bytes: u64, total: u64, elapsed: Duration) -> String {
 }
 
 /// Awaits `work`, and shows how many names it has counted so far if it takes a while.
-pub async fn beside<T>(progress: &Progress, work: impl Future<Output = T>) -> T {
+pub async fn with_name_count<T>(progress: &Progress, work: impl Future<Output = T>) -> T {
     let mut work = std::pin::pin!(work);
     let mut line = None;
     loop {
@@ -136,7 +136,7 @@ pub async fn beside<T>(progress: &Progress, work: impl Future<Output = T>) -> T 
             Err(_) if progress.counts().files == 0 => {}
             Err(_) => {
                 let names = count(progress.counts().files, "name", "names");
-                line.get_or_insert_with(Line::start).say(&format!("{names} so far"));
+                line.get_or_insert_with(ProgressLine::start).say(&format!("{names} so far"));
             }
         }
     }
@@ -147,13 +147,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_left_is_said_at_the_speed_so_far() {
+    fn time_left_is_estimated_from_average_speed() {
         let second = Duration::from_secs(1);
-        assert_eq!(rest(0, 1 << 20, 3 << 20, second), "1.0 MiB/s  2s left");
-        assert_eq!(rest(7, 1 << 20, 1 << 20, second), "7 files  1.0 MiB/s  0s left");
-        assert_eq!(rest(0, 0, 1 << 20, second), "0 B/s");
-        assert_eq!(rest(0, 0, 0, Duration::ZERO), "0 B/s");
+        assert_eq!(speed_and_eta(0, 1 << 20, 3 << 20, second), "1.0 MiB/s  2s left");
+        assert_eq!(speed_and_eta(7, 1 << 20, 1 << 20, second), "7 files  1.0 MiB/s  0s left");
+        assert_eq!(speed_and_eta(0, 0, 1 << 20, second), "0 B/s");
+        assert_eq!(speed_and_eta(0, 0, 0, Duration::ZERO), "0 B/s");
         // One byte in half a minute: the time left is too large to print.
-        assert!(rest(0, 1, u64::MAX, 30 * second).contains("/s"));
+        assert!(speed_and_eta(0, 1, u64::MAX, 30 * second).contains("/s"));
     }
 }

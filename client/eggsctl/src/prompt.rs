@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandFailure, Outcome};
 use crate::output::complain;
 
 /// Maximum size of pasted input, far above any real paste.
@@ -34,7 +34,7 @@ pub async fn accept_risks(risks: &[String], is_accepted: bool) -> Outcome {
     if risks.is_empty() || is_accepted || !is_interactive() || yes("Go on?").await? {
         return Ok(());
     }
-    Err(Failure::refused("", "nothing was changed"))
+    Err(CommandFailure::refused("", "nothing was changed"))
 }
 
 /// Whether a person is at a terminal, and can see and answer a question.
@@ -45,7 +45,7 @@ pub fn is_interactive() -> bool {
 /// Reads pasted input: one line, without echo, on a terminal, or else all of standard input.
 pub async fn pasted(question: &str) -> Outcome<String> {
     if io::stdin().is_terminal() {
-        let _hidden = Hidden::begin();
+        let _hidden = EchoOffGuard::begin();
         line(question).await
     } else {
         read(|text| io::stdin().take(PASTED_BYTES_MAX).read_to_string(text)).await
@@ -54,22 +54,22 @@ pub async fn pasted(question: &str) -> Outcome<String> {
 
 /// Disables the terminal's echo until this guard is dropped, which also happens when a signal ends the
 /// command.
-struct Hidden(Termios);
+struct EchoOffGuard(Termios);
 
-impl Hidden {
+impl EchoOffGuard {
     /// Disables echo. Returns `None` if the terminal does not support that.
-    fn begin() -> Option<Hidden> {
+    fn begin() -> Option<EchoOffGuard> {
         let before = tcgetattr(io::stdin()).ok()?;
         let mut hidden = before.clone();
         hidden.local_modes.remove(LocalModes::ECHO);
         // Still echo the newline.
         hidden.local_modes.insert(LocalModes::ECHONL);
         tcsetattr(io::stdin(), OptionalActions::Now, &hidden).ok()?;
-        Some(Hidden(before))
+        Some(EchoOffGuard(before))
     }
 }
 
-impl Drop for Hidden {
+impl Drop for EchoOffGuard {
     fn drop(&mut self) {
         // Discard input that was pasted after the line, so that the shell neither runs it nor stores it in
         // its history.
@@ -92,5 +92,5 @@ async fn read(input: impl FnOnce(&mut String) -> io::Result<usize> + Send + 'sta
         read.map(|_| text)
     });
     let read = reading.await.map_err(io::Error::other).and_then(|read| read);
-    read.map_err(|error| Failure::io("standard input", &error))
+    read.map_err(|error| CommandFailure::io("standard input", &error))
 }

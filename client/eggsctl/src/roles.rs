@@ -4,11 +4,11 @@ use clap::ValueEnum;
 use eggs_client::{ClusterRole, UserRole};
 use eggs_proto::names::GROUP_PREFIX;
 
-use crate::failure::Failure;
+use crate::failure::CommandFailure;
 
 /// A role in the whole cluster.
 #[derive(Debug, Clone, Copy, ValueEnum)]
-pub enum TypedRole {
+pub enum ClusterRoleArg {
     /// Has only what `eggsctl grant` gives it
     None,
     /// Reads files, names and history
@@ -30,13 +30,13 @@ pub enum GrantedRole {
     Admin,
 }
 
-impl From<TypedRole> for ClusterRole {
-    fn from(typed: TypedRole) -> ClusterRole {
+impl From<ClusterRoleArg> for ClusterRole {
+    fn from(typed: ClusterRoleArg) -> ClusterRole {
         match typed {
-            TypedRole::None => ClusterRole::None,
-            TypedRole::Reader => UserRole::Reader.into(),
-            TypedRole::Writer => UserRole::Writer.into(),
-            TypedRole::Admin => UserRole::Admin.into(),
+            ClusterRoleArg::None => ClusterRole::None,
+            ClusterRoleArg::Reader => UserRole::Reader.into(),
+            ClusterRoleArg::Writer => UserRole::Writer.into(),
+            ClusterRoleArg::Admin => UserRole::Admin.into(),
         }
     }
 }
@@ -53,10 +53,12 @@ impl From<GrantedRole> for UserRole {
 
 /// Appends a hint about the group syntax to the error for an unknown `user`. The hint does not check whether
 /// such a group exists, because only cluster admins may query that.
-pub fn or_group(failure: Failure, user: &str) -> Failure {
+pub fn or_group(failure: CommandFailure, user: &str) -> CommandFailure {
     match failure {
-        Failure::Refused { subject, reason } if reason.contains(&format!("there is no user {user}")) => {
-            Failure::refused(subject, format!("{reason}; for a group, write {GROUP_PREFIX}{user}"))
+        CommandFailure::Refused { subject, reason }
+            if reason.contains(&format!("there is no user {user}")) =>
+        {
+            CommandFailure::refused(subject, format!("{reason}; for a group, write {GROUP_PREFIX}{user}"))
         }
         failure => failure,
     }

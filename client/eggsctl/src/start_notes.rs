@@ -4,18 +4,18 @@
 use std::path::{Path, PathBuf};
 
 #[derive(Debug, Clone, Copy)]
-pub enum Note {
+pub enum StartNote {
     /// Has one line with the value of `--s3`, and one line with the URL for clients.
     S3,
     /// Has one line with the options that make the cluster reachable from other machines.
     Listen,
 }
 
-impl Note {
+impl StartNote {
     pub fn path(self, data: &Path) -> PathBuf {
         data.join(match self {
-            Note::S3 => "s3-address",
-            Note::Listen => "listen-address",
+            StartNote::S3 => "s3-address",
+            StartNote::Listen => "listen-address",
         })
     }
 
@@ -40,5 +40,5 @@ impl Note {
 }
 
 pub fn s3_endpoint(data: &Path) -> Option<String> {
-    Note::S3.line(data, 1)
+    StartNote::S3.line(data, 1)
 }

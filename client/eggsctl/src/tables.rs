@@ -13,13 +13,13 @@ use eggs_shuckle_core::{hosts, kind_name};
 use eggs_trees::path::escape;
 use eggs_trees::{RESUMED_BYTES_MIN, times};
 
-use crate::context::Context;
-use crate::failure::Failure;
+use crate::context::CommandContext;
+use crate::failure::CommandFailure;
 use crate::output::{count, size, table};
-use crate::progress::Line;
+use crate::progress::ProgressLine;
 
-impl From<Error> for Failure {
-    fn from(error: Error) -> Failure {
+impl From<Error> for CommandFailure {
+    fn from(error: Error) -> CommandFailure {
         let advice = match error {
             Error::Client(error) => return error.into(),
             Error::BucketNotServed(bucket) => {
@@ -28,7 +28,7 @@ impl From<Error> for Failure {
                      the environment, and run `eggsctl down` and `eggsctl up -d --disk {bucket}:CLOUD`. On installed hosts, put them into \
                      /etc/eggsfs/cloud.env, and give eggs-blockd that --disk (docs/use/cloud.md)"
                 );
-                return Failure::refused(bucket, steps);
+                return CommandFailure::refused(bucket, steps);
             }
             Error::NoDisk(_) | Error::NoDiskOnHost(_) => "; `eggsctl disk ls` lists them",
             Error::DiskReadable(_) => {
@@ -37,13 +37,13 @@ impl From<Error> for Failure {
             Error::SeveralDisks(_) => "; --yes removes them anyway",
             _ => "",
         };
-        Failure::refused("", format_args!("{error}{advice}"))
+        CommandFailure::refused("", format_args!("{error}{advice}"))
     }
 }
 
 /// Returns a `Wait` that shows its progress, and waits indefinitely unless `--timeout` is given.
-pub fn wait<'a>(context: &Context, client: &'a Client) -> Wait<'a> {
-    let mut line = Line::start();
+pub fn wait<'a>(context: &CommandContext, client: &'a Client) -> Wait<'a> {
+    let mut line = ProgressLine::start();
     Wait::new(client, context.global.wait_timeout()).on_progress(move |left| line.say(left))
 }
 
@@ -58,10 +58,10 @@ pub fn name_missing(disks: &[eggs_setup::Disk]) {
 }
 
 /// Returns a `Setup` for this machine that shows what it is waiting for.
-pub fn setup(context: &Context) -> eggs_setup::Setup<'static> {
+pub fn setup(context: &CommandContext) -> eggs_setup::Setup<'static> {
     let mut line = None;
     eggs_setup::Setup::new(context.global.wait_timeout(), move |left| {
-        line.get_or_insert_with(Line::start).say(left);
+        line.get_or_insert_with(ProgressLine::start).say(left);
     })
 }
 
@@ -71,7 +71,7 @@ pub fn close_advice(shuckle: &[String]) -> String {
 }
 
 /// Prints which unfinished files take up space. Called after a request was rejected for lack of space.
-pub async fn explain_unfinished(context: &Context) {
+pub async fn explain_unfinished(context: &CommandContext) {
     let Ok(trees) = context.trees().await else { return };
     if let Some(what) = unfinished::named(trees.unfinished_files().await, RESUMED_BYTES_MIN, times::now()) {
         context.out.remark(format_args!("{what}; {}", unfinished::ADVICE));
@@ -259,14 +259,14 @@ mod tests {
     }
 
     #[test]
-    fn clocks_are_told_in_milliseconds() {
+    fn clock_offsets_are_shown_in_milliseconds() {
         assert_eq!(clock(0), "0 ms");
         assert_eq!(clock(-400_000), "0 ms");
         assert_eq!(clock(-700_000_000), "-700 ms");
     }
 
     #[test]
-    fn a_pause_hides_no_figures() {
+    fn paused_collection_still_shows_figures() {
         let task = pb::JanitorTask {
             kind: pb::JanitorTaskKind::JanitorTaskCollect.into(),
             bytes_done: 5 << 20,

@@ -10,14 +10,14 @@ fn eggsctl(argument: &str) -> Output {
 }
 
 #[test]
-fn it_prints_its_version_without_any_environment() {
+fn version_is_printed_with_empty_environment() {
     let output = eggsctl("--version");
     assert!(output.status.success(), "{output:?}");
     assert!(String::from_utf8_lossy(&output.stdout).contains(env!("CARGO_PKG_VERSION")), "{output:?}");
 }
 
 #[test]
-fn a_mistyped_command_gets_a_suggestion() {
+fn mistyped_command_gets_a_suggestion() {
     let output = eggsctl("undelte");
     assert_eq!(output.status.code(), Some(2), "{output:?}");
     assert!(String::from_utf8_lossy(&output.stderr).contains("undelete"), "{output:?}");

@@ -63,12 +63,12 @@ impl Wait<'_> {
         let asked_at = self.client.ask_for_backup().await?;
         let mut failing_since = None;
         let judge = |map: &pb::ClusterMapReply| match progress(map, asked_at) {
-            Progress::Done => Break(Ok(map.clone())),
-            Progress::Waiting(left) => {
+            BackupWaitState::Done => Break(Ok(map.clone())),
+            BackupWaitState::Waiting(left) => {
                 failing_since = None;
                 Continue(left)
             }
-            Progress::Failing(why) => match failing_since.get_or_insert_with(Instant::now).elapsed() {
+            BackupWaitState::Failing(why) => match failing_since.get_or_insert_with(Instant::now).elapsed() {
                 waited if waited < PROBLEM_PATIENCE => Continue(why),
                 _ => Break(Err(Error::BackupFailed(why))),
             },
@@ -78,36 +78,40 @@ impl Wait<'_> {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum Progress {
+enum BackupWaitState {
     Done,
     Waiting(String),
     Failing(String),
 }
 
-fn progress(map: &pb::ClusterMapReply, asked_at: Time) -> Progress {
+fn progress(map: &pb::ClusterMapReply, asked_at: Time) -> BackupWaitState {
     if !map.janitor.as_ref().is_some_and(|janitor| janitor.alive) {
-        return Progress::Failing("no janitor is running".to_owned());
+        return BackupWaitState::Failing("no janitor is running".to_owned());
     }
     let Some(backups) = Backups::of(map).filter(|backups| backups.is_reported) else {
-        return Progress::Failing("the janitor has not begun, or is of an earlier version".to_owned());
+        return BackupWaitState::Failing("the janitor has not begun, or is of an earlier version".to_owned());
     };
     // A janitor that has just started may not have chosen all disks yet.
     let usable = map.block_services.iter().filter(|disk| takes_backups(disk)).count();
     if backups.disks().count() < usable.min(eggs_proto::backups::DISK_PLACES) {
-        return Progress::Failing("the janitor has not chosen all disks for backups".to_owned());
+        return BackupWaitState::Failing("the janitor has not chosen all disks for backups".to_owned());
     }
     if backups.places.is_empty() {
-        return Progress::Failing("no disk can take a backup".to_owned());
+        return BackupWaitState::Failing("no disk can take a backup".to_owned());
     }
     let lacks = |place: &&Place| place.cut < asked_at || place.is_bucket && place.complete_at < asked_at;
     let left = backups.places.iter().filter(lacks).collect::<Vec<_>>();
     if let Some(place) = left.iter().find(|place| !place.problem.is_empty()) {
-        return Progress::Failing(format!("{}: {}", place.name(), place.problem));
+        return BackupWaitState::Failing(format!("{}: {}", place.name(), place.problem));
     }
-    let Some(next) = left.first() else { return Progress::Done };
+    let Some(next) = left.first() else { return BackupWaitState::Done };
     let all = backups.places.len();
     let what = if next.is_bucket { "copying contents to" } else { "writing to" };
-    Progress::Waiting(format!("{} of {all} places have the backup; {what} {}", all - left.len(), next.name()))
+    BackupWaitState::Waiting(format!(
+        "{} of {all} places have the backup; {what} {}",
+        all - left.len(),
+        next.name()
+    ))
 }
 
 #[cfg(test)]
@@ -152,16 +156,17 @@ mod tests {
     }
 
     #[test]
-    fn a_backup_is_done_when_every_place_has_it() {
+    fn backup_is_done_when_every_place_has_it() {
         let after = |change: fn(&mut pb::ClusterMapReply)| {
             let mut map = map();
             change(&mut map);
             progress(&map, Time(ASKED))
         };
-        let waiting = |words: &str| Progress::Waiting(format!("1 of 2 places have the backup; {words}"));
-        let failing = |words: &str| Progress::Failing(words.to_owned());
-        assert_eq!(after(|_| ()), Progress::Done);
-        assert_eq!(after(|map| places(map)[0].problem = "later".into()), Progress::Done);
+        let waiting =
+            |words: &str| BackupWaitState::Waiting(format!("1 of 2 places have the backup; {words}"));
+        let failing = |words: &str| BackupWaitState::Failing(words.to_owned());
+        assert_eq!(after(|_| ()), BackupWaitState::Done);
+        assert_eq!(after(|map| places(map)[0].problem = "later".into()), BackupWaitState::Done);
         assert_eq!(after(|map| places(map)[0].cut -= 1), waiting("writing to h:/d"));
         assert_eq!(after(|map| places(map)[1].complete_at -= 1), waiting("copying contents to s3://b/p"));
         assert_eq!(after(|map| places(map).truncate(1)), waiting("copying contents to s3://b/p"));
@@ -178,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_bucket_that_is_served_can_have_the_backups() {
+    fn backup_bucket_must_be_served_by_a_host() {
         let mut map = map();
         let found = BackupBucket::find(&map, "s3://b/p/").unwrap();
         assert_eq!((found.id.0, found.is_place, found.others), (2, true, vec!["s3://other".to_owned()]));

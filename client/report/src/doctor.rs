@@ -36,7 +36,7 @@ use crate::{Kind, Result, heard_map};
 /// Minimum size of an unfinished file that gets a note.
 const UNFINISHED_BYTES_MIN: u64 = 1 << 30;
 /// Timeout for each query. A shard replies quickly, even after an election.
-const ANSWER_MAX: Duration = Duration::from_secs(5);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Checks hosts, clocks, versions, disks, space, failure domains and settings, and whether this machine
 /// reaches every service.
@@ -165,7 +165,7 @@ fn find(
     found.extend(services::find(map, probed, shuckle));
     found.extend(directories::find_at_root(policies, &map.block_services));
     found.extend(upgrade::find(map, probed));
-    let site = site::Site::of(map);
+    let site = site::DeploymentKind::of(map);
     found.iter_mut().for_each(|finding| site.fit(map, finding));
     // Missing replicas come after their cause.
     found.sort_by_key(|finding| (finding.severity, finding.kind == Kind::UnderReplicated));
@@ -178,7 +178,7 @@ async fn name_hot_directories(client: &Client, map: &ClusterMapReply, found: &mu
         let mut busiest = map.groups.iter().map(|place| InodeId(place.busiest_directory));
         let Some(inode) = busiest.find(|inode| finding.text.contains(&inode.to_string())) else { continue };
         let mut paths = DirectoryPaths::new(client);
-        if let Ok(Ok(path)) = tokio::time::timeout(ANSWER_MAX, paths.directory(inode)).await {
+        if let Ok(Ok(path)) = tokio::time::timeout(REPLY_TIMEOUT, paths.directory(inode)).await {
             finding.text = finding.text.replace(&inode.to_string(), &escape(&path));
         }
     }
@@ -187,7 +187,7 @@ async fn name_hot_directories(client: &Client, map: &ClusterMapReply, found: &mu
 /// Returns notes about mounts. Returns none if the registry does not list the mounts, which other findings
 /// report.
 async fn mounts(client: &Client) -> Vec<findings::Finding> {
-    let Ok(Ok((known, warnings))) = tokio::time::timeout(ANSWER_MAX, client.mounts_with_warnings()).await
+    let Ok(Ok((known, warnings))) = tokio::time::timeout(REPLY_TIMEOUT, client.mounts_with_warnings()).await
     else {
         return Vec::new();
     };
@@ -201,9 +201,9 @@ async fn mounts(client: &Client) -> Vec<findings::Finding> {
 /// Returns the policies of `/`, or why they cannot be read. The registry may be in contact with a shard that
 /// this machine cannot reach.
 async fn policies(client: &Client) -> Result<Policies, String> {
-    match tokio::time::timeout(ANSWER_MAX, client.policies("/")).await {
+    match tokio::time::timeout(REPLY_TIMEOUT, client.policies("/")).await {
         Ok(Ok(policies)) => Ok(policies.effective),
         Ok(Err(error)) => Err(error.to_string()),
-        Err(_) => Err(format!("no answer within {} s", ANSWER_MAX.as_secs())),
+        Err(_) => Err(format!("no answer within {} s", REPLY_TIMEOUT.as_secs())),
     }
 }

@@ -13,7 +13,7 @@ use crate::{Error, Result, heard_map};
 /// Maximum time to wait for the hosts to apply a confirmation of the clocks. They apply it with their next
 /// heartbeats, and may then elect new leaders.
 const FOLLOWED_WITHIN: Duration = Duration::from_secs(30);
-const LOOK_INTERVAL: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The risks that an admin accepts in addition to ending a pause or accepting a copy or a restore.
 #[derive(Debug, Clone, Copy, Default)]
@@ -76,7 +76,7 @@ async fn follow_clocks(client: &Client) -> Result<()> {
             Some(doubt) if is_late => {
                 return Err(ClientError::Invalid(format!("the hosts have not followed yet: {doubt}")).into());
             }
-            Some(_) => tokio::time::sleep(LOOK_INTERVAL).await,
+            Some(_) => tokio::time::sleep(POLL_INTERVAL).await,
             None => return Ok(()),
         }
     }

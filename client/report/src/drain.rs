@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_and_what_it_waits_for() {
+    fn left_on_host_counts_replicas_leaders_and_stuck_replicas() {
         let mut map = map();
         map.stores.iter_mut().filter(|store| store.host == "b").for_each(|store| store.draining = true);
         assert_eq!(what_is_left(&map, "b"), (258, 258));
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_may_be_removed_when_nothing_is_on_it_and_nothing_comes() {
+    fn host_is_removable_only_when_empty_and_draining() {
         let mut map = map();
         map.block_services = vec![disk(1, "c:5000", "c")];
         let what = |map: &pb::ClusterMapReply| BeforeRemoval::of(map, "c").map(|left| left.what);
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn disks_of_another_name_and_a_bucket_keep_a_host() {
+    fn differently_named_disks_and_buckets_block_removal() {
         let mut map = map();
         map.groups.clear();
         for store in &mut map.stores {
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn the_disks_of_a_host_are_found() {
+    fn disks_of_a_host_are_found() {
         let mut map = map();
         map.stores.iter_mut().for_each(|store| {
             let n = store.id % 10;

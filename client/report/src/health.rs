@@ -172,7 +172,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_leader_that_is_no_longer_awaited_is_a_problem() {
+    fn missing_leader_is_reported_once_no_longer_awaited() {
         let mut map = eggs_report_fixture::map();
         map.groups[7].alive = false;
         map.groups[7].last_seen = map.now;

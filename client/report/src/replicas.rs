@@ -101,7 +101,7 @@ fn replica_on(view: &View<'_>, place: &pb::GroupPlace, group: GroupId, host: &st
 
 /// Number of consecutive maps that must show a different goal before the goal counts as overruled. One map is
 /// not enough, because it may be older than the request.
-const OVERRULED_LOOKS: u32 = 5;
+const OVERRULED_POLLS: u32 = 5;
 
 /// The requested replicas and leader of a group.
 #[derive(Debug)]
@@ -138,7 +138,7 @@ impl Goal {
 
 /// Progress towards a `Goal`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Stage {
+enum GoalState {
     /// The goal is not reached yet. `overruled` counts the consecutive maps in which the registry has wanted
     /// something else.
     Open {
@@ -150,16 +150,18 @@ enum Stage {
 }
 
 impl Goal {
-    fn look(&self, stage: Stage, view: &View<'_>) -> Stage {
-        let (Stage::Open { overruled }, Some(place)) = (stage, view.group(self.group)) else { return stage };
+    fn next_state(&self, stage: GoalState, view: &View<'_>) -> GoalState {
+        let (GoalState::Open { overruled }, Some(place)) = (stage, view.group(self.group)) else {
+            return stage;
+        };
         if self.is_reached(place) {
-            Stage::Reached
+            GoalState::Reached
         } else if !self.is_overruled(place) {
-            Stage::Open { overruled: 0 }
-        } else if overruled + 1 >= OVERRULED_LOOKS {
-            Stage::Overruled
+            GoalState::Open { overruled: 0 }
+        } else if overruled + 1 >= OVERRULED_POLLS {
+            GoalState::Overruled
         } else {
-            Stage::Open { overruled: overruled + 1 }
+            GoalState::Open { overruled: overruled + 1 }
         }
     }
 }
@@ -167,16 +169,17 @@ impl Goal {
 impl Wait<'_> {
     /// Waits until every goal is reached, or changed by something else ([`Error::Overruled`]).
     pub async fn until_reached(self, goals: &[Goal]) -> Result<()> {
-        let mut stages = vec![Stage::Open { overruled: 0 }; goals.len()];
+        let mut stages = vec![GoalState::Open { overruled: 0 }; goals.len()];
         let overruled = self.until(|map| {
             let view = View::new(map);
-            goals.iter().zip(&mut stages).for_each(|(goal, stage)| *stage = goal.look(*stage, &view));
-            let mut open = goals.iter().zip(&stages).filter(|(_, stage)| matches!(stage, Stage::Open { .. }));
+            goals.iter().zip(&mut stages).for_each(|(goal, stage)| *stage = goal.next_state(*stage, &view));
+            let mut open =
+                goals.iter().zip(&stages).filter(|(_, stage)| matches!(stage, GoalState::Open { .. }));
             let Some((first, _)) = open.next() else {
                 let mut overruled =
-                    goals.iter().zip(&stages).filter(|(_, stage)| **stage == Stage::Overruled);
+                    goals.iter().zip(&stages).filter(|(_, stage)| **stage == GoalState::Overruled);
                 return Break(
-                    overruled.next().map(|(goal, _)| overruled_words(&view, goal, overruled.count())),
+                    overruled.next().map(|(goal, _)| overruled_message(&view, goal, overruled.count())),
                 );
             };
             let about =
@@ -190,7 +193,7 @@ impl Wait<'_> {
     }
 }
 
-fn overruled_words(view: &View<'_>, goal: &Goal, more: usize) -> String {
+fn overruled_message(view: &View<'_>, goal: &Goal, more: usize) -> String {
     let now = match view.group(goal.group) {
         Some(place) if place.preferred != 0 => {
             format!("on {}, led by {}", view.hosts(wanted(place)), view.host(place.preferred))
@@ -243,7 +246,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hosts_stand_for_their_store_of_the_right_kind() {
+    fn host_name_resolves_to_store_of_matching_kind() {
         let mut map = map();
         let old = pb::StoreInfo { id: 99, alive: false, registered_at: 9, ..map.stores[0].clone() };
         map.stores.push(old);
@@ -258,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn a_goal_is_reached_step_by_step() {
+    fn progress_is_described_at_each_step_of_a_move() {
         let mut map = map();
         let new = pb::StoreInfo { id: 14, host: "d".into(), ..map.stores[3].clone() };
         map.stores.push(new);
@@ -283,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_of_the_leader_leaves_the_voters_to_the_registry() {
+    fn leader_transfer_leaves_voters_to_the_registry() {
         let mut map = map();
         let goal = ReplicaChange::Lead("b").goal(&View::new(&map), GroupId(0)).unwrap();
         assert_eq!(goal.wanted, []);
@@ -295,28 +298,28 @@ mod tests {
     }
 
     #[test]
-    fn a_wait_ends_when_it_was_so_or_is_to_be_something_else() {
+    fn wait_ends_when_goal_is_reached_or_overruled() {
         let map = map();
         let goal = |wanted: &[u64], leader| Goal {
             group: GroupId(0),
             wanted: wanted.iter().copied().map(StoreId).collect(),
             leader,
         };
-        let begin = Stage::Open { overruled: 0 };
+        let begin = GoalState::Open { overruled: 0 };
         let two = goal(&[11, 12], None);
-        let stages = (0..OVERRULED_LOOKS).scan(begin, |stage, _| {
-            *stage = two.look(*stage, &View::new(&map));
+        let stages = (0..OVERRULED_POLLS).scan(begin, |stage, _| {
+            *stage = two.next_state(*stage, &View::new(&map));
             Some(*stage)
         });
-        assert_eq!(stages.last(), Some(Stage::Overruled));
+        assert_eq!(stages.last(), Some(GoalState::Overruled));
         assert_eq!(
-            overruled_words(&View::new(&map), &two, 2),
+            overruled_message(&View::new(&map), &two, 2),
             "shard 0 (and 2 more): the cluster or another command has changed the goal since: it will be on a, b, c, led by b"
         );
         let led = goal(&[11, 12, 13], Some(StoreId(12)));
-        assert_eq!(led.look(begin, &View::new(&map)), Stage::Reached);
+        assert_eq!(led.next_state(begin, &View::new(&map)), GoalState::Reached);
         let other = goal(&[11, 12, 13], Some(StoreId(13)));
-        assert_eq!(other.look(begin, &View::new(&map)), Stage::Open { overruled: 1 });
-        assert_eq!(other.look(Stage::Reached, &View::new(&map)), Stage::Reached, "it was so");
+        assert_eq!(other.next_state(begin, &View::new(&map)), GoalState::Open { overruled: 1 });
+        assert_eq!(other.next_state(GoalState::Reached, &View::new(&map)), GoalState::Reached, "it was so");
     }
 }

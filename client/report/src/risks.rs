@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use eggs_client::Client;
-use eggs_proto::hardware::{Hardware, Pool};
+use eggs_proto::hardware::{DiskPool, Hardware};
 use eggs_proto::pb::{BlockServiceInfo, ClusterMapReply, Policies};
 use eggs_proto::text::count;
 use eggs_proto::{InodeId, flags, policy};
@@ -123,7 +123,7 @@ fn lost_protection(
 ) -> Option<String> {
     let fitting = policy::fitting(policies)?;
     let (_, usual) = policy::longest_span(policies)?;
-    let pool = Pool::of(fitting.fit(), usual.storage_class);
+    let pool = DiskPool::of(fitting.fit(), usual.storage_class);
     let [old, new] = [map, after]
         .map(Hardware::of)
         .map(|hardware| if of_all_files { hardware.goal(pool) } else { hardware.protection(pool, 0) });
@@ -151,7 +151,7 @@ fn fills_other_drives(map: &ClusterMapReply, after: &ClusterMapReply, policies: 
 
 /// Returns whether any failure domain has several drives. If none has, losing a domain is the same as losing
 /// one drive.
-fn has_shared_domain(map: &ClusterMapReply, pool: Pool) -> bool {
+fn has_shared_domain(map: &ClusterMapReply, pool: DiskPool) -> bool {
     let takes_blocks = |info: &&BlockServiceInfo| {
         pool.has(info.storage_class) && flags::writable(info.flags) && !info.read_only
     };

@@ -10,7 +10,7 @@ use eggs_report::{Doctor, Error, Kind, ReplicaChange, Status, Wait};
 eggs_testkit::isolate_process!();
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_program_reads_the_state_and_the_findings() {
+async fn status_doctor_and_waits_work_on_a_real_cluster() {
     let folder = tempfile::tempdir().unwrap();
     let config = Config {
         data: folder.path().join("cluster"),

@@ -12,8 +12,8 @@ use futures_util::future::BoxFuture;
 use crate::Client;
 use crate::admin::grants::{self, Grant, stored_path};
 use crate::admin::users::random;
-use crate::connection::passes::Source;
-use crate::connection::shared::Shared;
+use crate::connection::passes::PassSource;
+use crate::connection::shared::ClientShared;
 use crate::error::{ClientError, Refusal, Result, if_found};
 use crate::types::{Options, UserRole};
 
@@ -174,8 +174,8 @@ impl Client {
             let trust = gateway.trust.as_ref().map(|trust| Trust::of_login(trust.authority()));
             let trust = trust.ok_or_else(|| ClientError::Invalid("a gateway needs a login".to_owned()))?;
             let options = Options { secret: None, ..gateway.options.clone() };
-            let source = Source::Key { gateway, id: key.key.id.clone(), user: key.key.user.clone() };
-            let shared = Arc::new(Shared::new(options, self.cluster_id(), Some(trust), Some(source)));
+            let source = PassSource::Key { gateway, id: key.key.id.clone(), user: key.key.user.clone() };
+            let shared = Arc::new(ClientShared::new(options, self.cluster_id(), Some(trust), Some(source)));
             shared.take_pass(&key.pass);
             shared.renew_routes(&mut *shared.routes.lock().await, shared.options.timeout).await?;
             Ok(Client::new(shared))

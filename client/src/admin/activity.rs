@@ -12,7 +12,7 @@ use eggs_proto::names::mount_text;
 use eggs_proto::pb::{self, registry_request};
 
 use crate::Client;
-use crate::connection::shared::{Reporter, Shared};
+use crate::connection::shared::{ClientShared, Reporter};
 use crate::error::Result;
 
 /// A program that ends waits no longer than this for the registry.
@@ -134,7 +134,7 @@ impl Client {
     }
 }
 
-async fn report(shared: Weak<Shared>) {
+async fn report(shared: Weak<ClientShared>) {
     let mut pause = ACTIVITY_PERIOD;
     loop {
         tokio::time::sleep(pause).await;
@@ -145,7 +145,7 @@ async fn report(shared: Weak<Shared>) {
     }
 }
 
-async fn send(shared: &Arc<Shared>, patience: Duration) {
+async fn send(shared: &Arc<ClientShared>, patience: Duration) {
     let Some(report) = end_period(shared) else { return };
     let sending = Box::pin(shared.registry(registry_request::Op::ReportActivity(report), patience));
     if let Ok(Err(error)) = tokio::time::timeout(patience, sending).await {
@@ -155,7 +155,7 @@ async fn send(shared: &Arc<Shared>, patience: Duration) {
 
 /// Begins the next period, and returns the report of the last one. `None` if the client was idle, or does not
 /// report.
-fn end_period(shared: &Shared) -> Option<pb::ReportActivity> {
+fn end_period(shared: &ClientShared) -> Option<pb::ReportActivity> {
     let mut reporter = shared.reporter.lock();
     let reporter = reporter.as_mut()?;
     let now = shared.counters.activity();

@@ -33,9 +33,9 @@ use parking_lot::Mutex;
 use self::loans::{FsckLoans, LoanCheck};
 use crate::Client;
 use crate::error::{ClientError, Refusal, Result, if_found};
-use crate::names::locked::Moves;
-use crate::names::path::Path;
-use crate::names::walk::{Start, Want};
+use crate::names::locked::MoveOutcomes;
+use crate::names::path::ParsedPath;
+use crate::names::walk::{PathWalkOptions, WalkStart};
 use crate::types::{FsckFinding, FsckProgress, FsckReport, ListOptions};
 
 /// Number of directories that are listed in parallel. In a [`survey`], the limit applies to each shard.
@@ -51,7 +51,7 @@ const SETTLED_MAX: usize = 1 << 20;
 
 /// A directory entry that points to a directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Edge {
+struct DirectoryEdge {
     directory: InodeId,
     name: Bytes,
     created_at: Time,
@@ -59,7 +59,7 @@ struct Edge {
 
 /// Whether a directory's owner has a name for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Named {
+enum NameInOwner {
     /// The owner has a name that has pointed to the directory since this time.
     Since(Time),
     /// The owner had a name that was removed after fsck began, so the directory is being moved or deleted.
@@ -76,8 +76,8 @@ type Chain = Vec<(InodeId, Time)>;
 enum Suspicion {
     Orphan(InodeId),
     Loop(InodeId, Chain),
-    TwoNames(InodeId, Edge, Edge),
-    WrongOwner(InodeId, Edge),
+    TwoNames(InodeId, DirectoryEdge, DirectoryEdge),
+    WrongOwner(InodeId, DirectoryEdge),
     NotListed(InodeId, String),
     StuckLock(ShardId, pb::HeldLock),
 }
@@ -125,18 +125,18 @@ impl Client {
                 match survey.edges.differences() {
                     Some(differences) => {
                         let (of_loans, of_names) = differences.into_iter().partition(Difference::is_loan);
-                        loans.mend(of_loans, &mut report).await?;
+                        loans.repair(of_loans, &mut report).await?;
                         suspicions.extend(self.suspect(of_names).await?);
                     }
                     // There are too many inconsistencies or concurrent changes for one pass, so split the
                     // edges into parts and check each part in its own pass.
                     None => shares.extend(share.split()),
                 }
-                let (held, more) = self.what_stays(suspicions, began).await?;
+                let (held, more) = self.confirm_suspicions(suspicions, began).await?;
                 stays.extend(held);
                 left_out += more;
             }
-            loans.is_whole &= shares.is_empty();
+            loans.is_complete &= shares.is_empty();
             let loans = loans.end(&mut report).await?;
             // A directory without a name may also be in a loop. Report it only once.
             let mut lost = BTreeSet::new();
@@ -160,7 +160,7 @@ impl Client {
             let mut paths = BTreeMap::new();
             for suspicion in stays {
                 report.orphans += u64::from(matches!(suspicion, Suspicion::Orphan(_) | Suspicion::Loop(..)));
-                let (invariant, place, message) = self.words(&suspicion, &mut paths).await;
+                let (invariant, place, message) = self.describe(&suspicion, &mut paths).await;
                 report.add(invariant.to_owned(), place, message);
             }
             Ok((report, loans))
@@ -177,10 +177,10 @@ impl Client {
 
     /// Returns whether `edge` still points to `child`, and has not been replaced in the meantime. An edge
     /// that stays locked is assumed to be unchanged.
-    async fn leads_to(&self, edge: &Edge, child: InodeId) -> Result<bool> {
-        let path = Path { names: vec![edge.name.clone()] };
+    async fn leads_to(&self, edge: &DirectoryEdge, child: InodeId) -> Result<bool> {
+        let path = ParsedPath { names: vec![edge.name.clone()] };
         let what = edge.directory.to_string();
-        match self.walk(&Start::at(edge.directory), path, Want::default(), &what).await {
+        match self.walk(&WalkStart::at(edge.directory), path, PathWalkOptions::default(), &what).await {
             Ok(walked) => Ok(walked.inode == child && walked.created_at == edge.created_at),
             Err(ClientError::Protocol(_)) => Ok(true),
             Err(ClientError::Refused { .. }) => Ok(false),
@@ -190,7 +190,7 @@ impl Client {
 
     /// Rechecks the suspicions after each pause. Returns the suspicions that held every time, and the number
     /// that were dropped for exceeding `FINDINGS_MAX`.
-    async fn what_stays(
+    async fn confirm_suspicions(
         &self,
         mut suspicions: Vec<Suspicion>,
         began: Time,
@@ -203,7 +203,7 @@ impl Client {
             tokio::time::sleep(Duration::from_millis(pause)).await;
             let settled = &Mutex::new(BTreeSet::new());
             let looks = stream::iter(suspicions)
-                .map(|suspicion| async move { self.look_again(suspicion, began, settled).await });
+                .map(|suspicion| async move { self.recheck(suspicion, began, settled).await });
             let looked: Vec<_> = looks.buffered(DIRECTORIES_IN_FLIGHT).collect().await;
             suspicions = looked.into_iter().filter_map(Result::transpose).collect::<Result<_>>()?;
             left_out += suspicions.len().saturating_sub(FINDINGS_MAX);
@@ -214,7 +214,7 @@ impl Client {
 
     /// Rechecks a suspicion and returns its current form. Returns `None` if the problem has disappeared or is
     /// no longer the same problem.
-    async fn look_again(
+    async fn recheck(
         &self,
         suspicion: Suspicion,
         began: Time,
@@ -223,7 +223,7 @@ impl Client {
         let (Suspicion::Orphan(id) | Suspicion::Loop(id, _)) = suspicion else {
             return Ok(self.holds(&suspicion).await?.then_some(suspicion));
         };
-        let now = self.lead_to(id, began, settled).await?;
+        let now = self.check_ancestors(id, began, settled).await?;
         Ok(now.filter(|now| match (&suspicion, now) {
             // If each name in the loop is present at two checks, then all of them existed at the same
             // instant.
@@ -235,7 +235,7 @@ impl Client {
     /// Follows the owners of an unreachable directory until they reach the root, end, or form a loop.
     /// Directories that are passed without a finding are added to `settled`, where the other checks of this
     /// round stop. Otherwise each check would climb the whole of a deep tree.
-    async fn lead_to(
+    async fn check_ancestors(
         &self,
         id: InodeId,
         began: Time,
@@ -251,17 +251,17 @@ impl Client {
             // The directory has been removed. Anything left below a removed directory gets its own finding.
             let Some(owner) = self.owner_of(at).await? else { break };
             match self.named(at, owner, began).await {
-                Ok(Named::Since(created_at)) => chain.push((owner, created_at)),
-                Ok(Named::Before) => break,
+                Ok(NameInOwner::Since(created_at)) => chain.push((owner, created_at)),
+                Ok(NameInOwner::Before) => break,
                 // Report only the top directory of a lost tree.
-                Ok(Named::Never) if at == id => return Ok(Some(Suspicion::Orphan(id))),
-                Ok(Named::Never) => {
+                Ok(NameInOwner::Never) if at == id => return Ok(Some(Suspicion::Orphan(id))),
+                Ok(NameInOwner::Never) => {
                     seen.remove(&at);
                     break;
                 }
                 // The owner may still have a name for the directory. The failure to list the owner is a
                 // separate finding.
-                Err(error) if is_of_one(&error) => break,
+                Err(error) if is_item_error(&error) => break,
                 Err(error) => return Err(error),
             }
             at = owner;
@@ -278,17 +278,19 @@ impl Client {
     ///
     /// A moved directory gets its new name before its new owner, and an exchange removes the old name at the
     /// same instant. In between, the recorded owner no longer has a name for the directory.
-    async fn named(&self, id: InodeId, owner: InodeId, began: Time) -> Result<Named> {
+    async fn named(&self, id: InodeId, owner: InodeId, began: Time) -> Result<NameInOwner> {
         let living = ListOptions::default();
         let dead = ListOptions { dead: true, since: began, ..ListOptions::default() };
         for options in [living, dead] {
             let listing = crate::Listing::new(self, owner, options, owner.to_string().into());
             // An owner that was removed still has its dead entries.
-            if let Some(entry) = listing.with_what_is_locked().entry_of(id).await? {
-                return Ok(entry.died_at.map_or(Named::Since(entry.created_at), |_| Named::Before));
+            if let Some(entry) = listing.with_locked_names().entry_of(id).await? {
+                return Ok(entry
+                    .died_at
+                    .map_or(NameInOwner::Since(entry.created_at), |_| NameInOwner::Before));
             }
         }
-        Ok(Named::Never)
+        Ok(NameInOwner::Never)
     }
 
     async fn holds(&self, suspicion: &Suspicion) -> Result<bool> {
@@ -305,7 +307,7 @@ impl Client {
             Suspicion::NotListed(id, _) => match self.list_whole(*id, drop).await {
                 Ok(()) => Ok(false),
                 // A directory that has been removed in the meantime has no owner.
-                Err(error) if is_of_one(&error) => Ok(!matches!(self.owner_of(*id).await, Ok(None))),
+                Err(error) if is_item_error(&error) => Ok(!matches!(self.owner_of(*id).await, Ok(None))),
                 Err(error) => Err(error),
             },
             Suspicion::StuckLock(shard, lock) => {
@@ -329,14 +331,14 @@ impl Client {
             }
         }
         let directory = InodeId(lock.directory);
-        let nothing = Moves::new(self, Time::ZERO);
+        let nothing = MoveOutcomes::new(self, Time::ZERO);
         let names = std::slice::from_ref(&lock.name);
-        let walked = self.walk_once(directory, names, Want::default(), &nothing).await?;
+        let walked = self.walk_once(directory, names, PathWalkOptions::default(), &nothing).await?;
         Ok(walked.is_ok_and(|reply| reply.locked_by == lock.transaction))
     }
 
     /// Describes a suspicion as a finding: the invariant, the location and the message.
-    async fn words(
+    async fn describe(
         &self,
         suspicion: &Suspicion,
         paths: &mut BTreeMap<InodeId, String>,
@@ -383,7 +385,7 @@ impl Client {
 }
 
 /// Returns whether the error concerns only the requested item, and the cluster is otherwise responding.
-fn is_of_one(error: &ClientError) -> bool {
+fn is_item_error(error: &ClientError) -> bool {
     matches!(error, ClientError::Refused { .. } | ClientError::Protocol(_))
 }
 

@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_invitation_is_one_word() {
+    fn invitation_round_trips_as_single_token() {
         let addresses = vec!["eggs1:5000".to_owned()];
         let invitation = Invitation { addresses, authority: [3; 32], number: [4; 32] };
         let line = invitation.to_line();

@@ -9,7 +9,7 @@ use crate::Client;
 use crate::error::Result;
 
 /// Interval at which the cluster map is polled during a wait.
-const LOOKED_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Minimum time without a reply before a wait reports the registry as unreachable. The last polls of a wait
 /// have very short timeouts, so their failure alone means little.
 const SILENCE_MIN: Duration = Duration::from_secs(2);
@@ -63,7 +63,7 @@ impl Client {
         loop {
             let left = timeout.saturating_sub(started.elapsed());
             let has_just_answered = answered_at.is_some_and(|at| at.elapsed() < SILENCE_MIN);
-            match self.shared.fetch_map(left.max(LOOKED_EVERY).min(self.shared.options.timeout)).await {
+            match self.shared.fetch_map(left.max(POLL_INTERVAL).min(self.shared.options.timeout)).await {
                 Ok(map) => {
                     answered_at = Some(Instant::now());
                     self.shared.learn(&map);
@@ -79,7 +79,7 @@ impl Client {
             if left.is_zero() {
                 return Ok(None);
             }
-            tokio::time::sleep(LOOKED_EVERY.min(left)).await;
+            tokio::time::sleep(POLL_INTERVAL.min(left)).await;
         }
     }
 }

@@ -22,7 +22,7 @@ const PASSWORD_BYTES: usize = 10;
 /// Suffix of the token of a link that has a password.
 const PASSWORD_MARK: &str = ".p";
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
-const USUAL_LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);
+const DEFAULT_LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// A share link as it appears in listings. The link's URL is not stored.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -70,7 +70,7 @@ pub struct ShareOptions {
 
 impl Default for ShareOptions {
     fn default() -> ShareOptions {
-        ShareOptions { lifetime: USUAL_LIFETIME, at: Time::ZERO, has_password: false }
+        ShareOptions { lifetime: DEFAULT_LIFETIME, at: Time::ZERO, has_password: false }
     }
 }
 

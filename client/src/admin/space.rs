@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn disks_that_take_no_blocks_have_nothing_available() {
+    fn unwritable_disks_have_no_available_space() {
         let disk = |flags| pb::BlockServiceInfo {
             flags,
             capacity_bytes: 100,

@@ -31,7 +31,7 @@ const TOUCH_EVERY: Duration = Duration::from_secs(60);
 const DEPTH: usize = 3;
 
 #[derive(Debug)]
-pub(super) struct Files {
+pub(super) struct CacheDirectory {
     root: PathBuf,
     /// Whether a cache that is missing is created.
     creates: bool,
@@ -39,11 +39,11 @@ pub(super) struct Files {
     last: Mutex<Ledger>,
 }
 
-impl Files {
-    pub fn new(directory: PathBuf, creates: bool) -> Files {
+impl CacheDirectory {
+    pub fn new(directory: PathBuf, creates: bool) -> CacheDirectory {
         let mut root = std::path::absolute(&directory).unwrap_or(directory);
         root.push("spans");
-        Files { root, creates, last: Mutex::default() }
+        CacheDirectory { root, creates, last: Mutex::default() }
     }
 
     pub fn root(&self) -> &Path {
@@ -94,8 +94,14 @@ impl Files {
     pub fn usage(&self, &Ledger { size, ttl, flash, used, .. }: &Ledger) -> io::Result<CacheUsage> {
         let disk = rustix::fs::statvfs(&self.root)?;
         let [free, all] = [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize));
-        let room = used.saturating_add(free).saturating_sub(all / 10);
-        Ok(CacheUsage { size, ttl, flash, used, capacity: if size == 0 { room } else { room.min(size) } })
+        let disk_bytes = used.saturating_add(free).saturating_sub(all / 10);
+        Ok(CacheUsage {
+            size,
+            ttl,
+            flash,
+            used,
+            capacity: if size == 0 { disk_bytes } else { disk_bytes.min(size) },
+        })
     }
 
     /// Writes part of a span with its checksums, and adds the disk space used to the ledger.
@@ -107,12 +113,12 @@ impl Files {
             }
             opened => opened?,
         };
-        let before = room(&file.metadata()?);
+        let before = disk_bytes(&file.metadata()?);
         let written = file.write_all_at(bytes, offset.into()).and_then(|()| match span.sums(offset, bytes) {
             Some((at, sums)) => file.write_all_at(&sums, at.into()),
             None => Ok(()),
         });
-        let added = room(&file.metadata()?).saturating_sub(before);
+        let added = disk_bytes(&file.metadata()?).saturating_sub(before);
         self.change_ledger(|ledger| ledger.used = ledger.used.saturating_add(added))?;
         written
     }
@@ -120,7 +126,7 @@ impl Files {
     /// Removes a span file, and returns the number of bytes freed.
     pub fn remove(&self, path: &Path) -> io::Result<u64> {
         let Some(found) = if_there(fs::symlink_metadata(path))? else { return Ok(0) };
-        let freed = if_there(fs::remove_file(path))?.map_or(0, |()| room(&found));
+        let freed = if_there(fs::remove_file(path))?.map_or(0, |()| disk_bytes(&found));
         self.change_ledger(|ledger| ledger.used = ledger.used.saturating_sub(freed))?;
         Ok(freed)
     }
@@ -206,7 +212,7 @@ fn read_at(file: &File, range: &Range<u32>) -> io::Result<Bytes> {
 }
 
 /// Returns the disk space that a file occupies, in bytes.
-pub(super) fn room(file: &Metadata) -> u64 {
+pub(super) fn disk_bytes(file: &Metadata) -> u64 {
     file.blocks() * 512
 }
 

@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_damaged_ledger_is_not_believed() {
+    fn damaged_ledger_is_rejected() {
         let pruned_at = UNIX_EPOCH + Duration::from_secs(9);
         let ledger = Ledger { flash: true, used: 77, pruned_at, ..Ledger::default() };
         assert_eq!(Ledger::decode(&ledger.encode()), Some(ledger));

@@ -23,7 +23,7 @@ use eggs_proto::limits::CLASS_FLASH;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-use self::files::Files;
+use self::files::CacheDirectory;
 use self::ledger::Ledger;
 pub use self::prune::Pruned;
 use self::threads::Threads;
@@ -49,7 +49,7 @@ const LEDGER_TRUSTED_FOR: Duration = Duration::from_secs(5);
 /// or removed at any time, and any number of programs of one local user can share it. The methods block while
 /// they access the directory.
 #[derive(Debug, Clone)]
-pub struct Cache(Arc<Inner>);
+pub struct Cache(Arc<CacheInner>);
 
 /// Changes to the settings of a [`Cache`]. Settings are stored in the cache directory, and apply to all
 /// programs.
@@ -81,8 +81,8 @@ pub struct CacheUsage {
 }
 
 #[derive(Debug)]
-struct Inner {
-    files: Files,
+struct CacheInner {
+    files: CacheDirectory,
     readers: Threads,
     writer: Threads,
     waiting: Arc<Semaphore>,
@@ -92,7 +92,7 @@ struct Inner {
     /// Alive while a late lookup is still running.
     late: Mutex<Weak<()>>,
     has_warned: AtomicBool,
-    late_looks: Counter,
+    late_lookups: Counter,
     written: Counter,
     dropped: Counter,
     evicted: Counter,
@@ -111,7 +111,7 @@ pub(crate) struct Partition {
 
 /// The result of a cache lookup.
 #[derive(Debug)]
-pub(crate) enum Lookup {
+pub(crate) enum CacheLookup {
     Hit(Bytes),
     /// The cells are not cached, but the cache would accept them.
     Miss,
@@ -125,7 +125,7 @@ impl Cache {
     /// # Errors
     /// Fails if the directory cannot be written, or belongs to another user.
     pub fn open(directory: impl Into<PathBuf>, settings: CacheSettings) -> io::Result<Cache> {
-        let cache = Cache::of(Files::new(directory.into(), true));
+        let cache = Cache::of(CacheDirectory::new(directory.into(), true));
         cache.0.files.change_ledger(|ledger| ledger.set(settings))?;
         Ok(cache)
     }
@@ -133,11 +133,11 @@ impl Cache {
     /// Returns a handle that uses the cache in `directory` whenever it exists, but never creates it. Does not
     /// access the disk.
     pub fn existing(directory: impl Into<PathBuf>) -> Cache {
-        Cache::of(Files::new(directory.into(), false))
+        Cache::of(CacheDirectory::new(directory.into(), false))
     }
 
-    fn of(files: Files) -> Cache {
-        Cache(Arc::new(Inner {
+    fn of(files: CacheDirectory) -> Cache {
+        Cache(Arc::new(CacheInner {
             files,
             readers: Threads::new("eggs-cache-read", READERS),
             writer: Threads::new("eggs-cache-fill", 1),
@@ -145,7 +145,7 @@ impl Cache {
             seen: Mutex::default(),
             late: Mutex::default(),
             has_warned: AtomicBool::new(false),
-            late_looks: Counter::default(),
+            late_lookups: Counter::default(),
             written: Counter::default(),
             dropped: Counter::default(),
             evicted: Counter::default(),
@@ -165,7 +165,7 @@ impl Cache {
     /// # Errors
     /// See [`Cache::usage`].
     pub fn prune(&self) -> io::Result<Pruned> {
-        self.0.prune(prune::Goal::Tidy)
+        self.0.prune(prune::PruneGoal::Tidy)
     }
 
     /// Removes all contents, and keeps the settings.
@@ -173,7 +173,7 @@ impl Cache {
     /// # Errors
     /// As [`Cache::usage`].
     pub fn clear(&self) -> io::Result<Pruned> {
-        self.0.prune(prune::Goal::Empty)
+        self.0.prune(prune::PruneGoal::Empty)
     }
 
     /// Starts a lowest-priority thread that prunes the cache whenever no program has done so for `period`.
@@ -199,7 +199,7 @@ impl Cache {
                 let since = |ledger: Ledger| ledger.pruned_at.elapsed().unwrap_or(period);
                 let left = period.saturating_sub(cache.files.ledger().map_or(Duration::ZERO, since));
                 if left.is_zero() {
-                    cache.tolerate(cache.prune(prune::Goal::Tidy));
+                    cache.tolerate(cache.prune(prune::PruneGoal::Tidy));
                 }
                 drop(cache);
                 std::thread::sleep(if left.is_zero() { period } else { left });
@@ -212,7 +212,7 @@ impl Cache {
     pub(crate) fn metrics(&self) -> CacheMetrics {
         let usage = self.0.seen.lock().and_then(|(_, usage, _)| usage);
         CacheMetrics {
-            late: self.0.late_looks.get(),
+            late: self.0.late_lookups.get(),
             written_bytes: self.0.written.get(),
             dropped_bytes: self.0.dropped.get(),
             evicted_bytes: self.0.evicted.get(),
@@ -232,8 +232,8 @@ impl Cache {
     }
 }
 
-impl Inner {
-    fn prune(&self, goal: prune::Goal) -> io::Result<Pruned> {
+impl CacheInner {
+    fn prune(&self, goal: prune::PruneGoal) -> io::Result<Pruned> {
         let pruned = prune::run(&self.files, goal)?;
         self.evicted.add(pruned.removed_bytes);
         Ok(pruned)
@@ -254,12 +254,12 @@ impl Inner {
     }
 
     /// Returns the usage and whether the cache is being scanned, if the ledger was read recently enough.
-    fn seen_lately(&self) -> Option<(Option<CacheUsage>, bool)> {
+    fn recent_usage(&self) -> Option<(Option<CacheUsage>, bool)> {
         let (at, usage, is_scanned) = (*self.seen.lock())?;
         (at.elapsed() < LEDGER_TRUSTED_FOR).then_some((usage, is_scanned))
     }
 
-    fn see(&self) -> (Option<CacheUsage>, bool) {
+    fn refresh_usage(&self) -> (Option<CacheUsage>, bool) {
         let ledger = self.tolerate(self.files.ledger());
         let usage = ledger.and_then(|ledger| self.tolerate(self.files.usage(&ledger)));
         let is_scanned = ledger.zip(usage).is_some_and(|(ledger, usage)| ledger.is_scanned(usage.capacity));
@@ -270,7 +270,7 @@ impl Inner {
     /// Returns whether a cache file may be created for this block, or `None` if contents of this storage
     /// class are not cached.
     fn admits(&self, block: BlockId, class: u8) -> Option<bool> {
-        let (usage, is_scanned) = self.seen_lately().unwrap_or_else(|| self.see());
+        let (usage, is_scanned) = self.recent_usage().unwrap_or_else(|| self.refresh_usage());
         let usage = usage.filter(|usage| usage.takes(class))?;
         Some(usage.capacity.max(usage.used) > 0 && (!is_scanned || gets_in_during_scan(block)))
     }
@@ -284,17 +284,17 @@ impl Inner {
             if wanted > usage.capacity {
                 // Other data has filled the cache's disk.
                 if usage.used > usage.capacity {
-                    self.prune(prune::Goal::Tidy)?;
+                    self.prune(prune::PruneGoal::Tidy)?;
                 }
                 return Err(io::Error::new(io::ErrorKind::StorageFull, "there is no room for the cache"));
             }
             if !ledger.is_counted() || usage.used + wanted > usage.capacity {
-                self.prune(prune::Goal::RoomFor(wanted))?;
+                self.prune(prune::PruneGoal::SpaceFor(wanted))?;
             }
             self.files.write(path, span, at, step)?;
             self.written.add(wanted);
         }
-        self.see();
+        self.refresh_usage();
         Ok(())
     }
 }
@@ -312,12 +312,18 @@ impl Partition {
 
     /// Returns false if the cache is known to hold nothing of this storage class.
     pub fn may_have(&self, class: u8) -> bool {
-        self.cache.0.seen_lately().is_none_or(|(usage, _)| usage.is_some_and(|usage| usage.takes(class)))
+        self.cache.0.recent_usage().is_none_or(|(usage, _)| usage.is_some_and(|usage| usage.takes(class)))
     }
 
     /// Reads a range within these cells. Calls `is_late` once if the lookup is slow, or immediately if an
     /// earlier slow lookup is still running.
-    pub async fn look(&self, cells: Cells, range: Range<u32>, class: u8, is_late: impl FnOnce()) -> Lookup {
+    pub async fn lookup(
+        &self,
+        cells: Cells,
+        range: Range<u32>,
+        class: u8,
+        is_late: impl FnOnce(),
+    ) -> CacheLookup {
         let inner = Arc::clone(&self.cache.0);
         let path = self.path(cells.block);
         let running = Arc::new(());
@@ -325,23 +331,23 @@ impl Partition {
         let takes_all = self.takes_all.load(Ordering::Relaxed);
         let mut looking = self.cache.0.readers.run(move || {
             let _running = running;
-            let Some(is_admitted) = inner.admits(cells.block, class) else { return Lookup::Unwanted };
+            let Some(is_admitted) = inner.admits(cells.block, class) else { return CacheLookup::Unwanted };
             match inner.tolerate(files::read(&path, &cells, &range, SystemTime::now())) {
-                Some(Some(bytes)) => Lookup::Hit(bytes),
-                Some(None) => Lookup::Miss,
-                None if is_admitted || takes_all => Lookup::Miss,
-                None => Lookup::Unwanted,
+                Some(Some(bytes)) => CacheLookup::Hit(bytes),
+                Some(None) => CacheLookup::Miss,
+                None if is_admitted || takes_all => CacheLookup::Miss,
+                None => CacheLookup::Unwanted,
             }
         });
         if self.cache.0.late.lock().strong_count() == 0 {
             match tokio::time::timeout(LATE_AFTER, &mut looking).await {
-                Ok(looked) => return looked.unwrap_or(Lookup::Unwanted),
+                Ok(looked) => return looked.unwrap_or(CacheLookup::Unwanted),
                 Err(_) => *self.cache.0.late.lock() = this,
             }
         }
-        self.cache.0.late_looks.add(1);
+        self.cache.0.late_lookups.add(1);
         is_late();
-        looking.await.unwrap_or(Lookup::Unwanted)
+        looking.await.unwrap_or(CacheLookup::Unwanted)
     }
 
     /// Adds whole cells of a span in the background, unless too many bytes are already waiting.

@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 
 use eggs_client_core::cache::Ages;
 
-use super::files::{Files, if_there, room};
+use super::files::{CacheDirectory, disk_bytes, if_there};
 use super::ledger::Ledger;
 
 /// The amount that pruning removed from a [`Cache`](super::Cache), and the amount left.
@@ -21,10 +21,10 @@ pub struct Pruned {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Goal {
+pub(super) enum PruneGoal {
     Tidy,
     /// Free enough space for this many bytes. Does nothing if the space has become available in the meantime.
-    RoomFor(u64),
+    SpaceFor(u64),
     Empty,
 }
 
@@ -32,17 +32,17 @@ impl Pruned {
     fn remove(&mut self, path: &Path, file: &Metadata) -> io::Result<()> {
         if if_there(fs::remove_file(path))?.is_some() {
             self.removed_spans += 1;
-            self.removed_bytes += room(file);
+            self.removed_bytes += disk_bytes(file);
         }
         Ok(())
     }
 }
 
-pub(super) fn run(files: &Files, goal: Goal) -> io::Result<Pruned> {
+pub(super) fn run(files: &CacheDirectory, goal: PruneGoal) -> io::Result<Pruned> {
     let _alone = files.lock("pruning")?;
     let before = files.ledger()?;
     let now = SystemTime::now();
-    let wanted = if let Goal::RoomFor(bytes) = goal { bytes } else { 0 };
+    let wanted = if let PruneGoal::SpaceFor(bytes) = goal { bytes } else { 0 };
     if wanted > 0 && before.is_counted() && before.used + wanted <= files.usage(&before)?.capacity {
         return Ok(Pruned { left_bytes: before.used, ..Pruned::default() });
     }
@@ -51,10 +51,10 @@ pub(super) fn run(files: &Files, goal: Goal) -> io::Result<Pruned> {
     let mut pruned = Pruned::default();
     let mut ages = Ages::default();
     files.walk(&mut |path, file| {
-        if goal == Goal::Empty || age(file) > before.ttl {
+        if goal == PruneGoal::Empty || age(file) > before.ttl {
             return pruned.remove(path, file);
         }
-        ages.add(age(file), room(file));
+        ages.add(age(file), disk_bytes(file));
         Ok(())
     })?;
 
@@ -63,7 +63,7 @@ pub(super) fn run(files: &Files, goal: Goal) -> io::Result<Pruned> {
     let capacity = files.usage(&Ledger { used: ages.total(), ..before })?.capacity;
     if let Some(mut eviction) = ages.eviction(capacity.saturating_sub(wanted)) {
         files.walk(&mut |path, file| {
-            if eviction.takes(age(file), room(file)) {
+            if eviction.takes(age(file), disk_bytes(file)) {
                 youngest = youngest.min(age(file));
                 pruned.remove(path, file)?;
             }

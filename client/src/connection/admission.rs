@@ -21,9 +21,9 @@ use futures_util::future::BoxFuture;
 
 use crate::connection::ask::Deadline;
 use crate::connection::login::{Login, registry_addresses};
-use crate::connection::passes::{Passes, Source};
-use crate::connection::peer::Peer;
-use crate::connection::shared::Shared;
+use crate::connection::passes::{PassSource, PassState};
+use crate::connection::peer::DaemonConnections;
+use crate::connection::shared::ClientShared;
 use crate::error::{ClientError, Result};
 
 /// Minimum timeout for fetching a new pass, even if the rejected request is close to its deadline.
@@ -34,7 +34,7 @@ const DENIAL_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for renewing a pass in the background.
 const RENEW_TIMEOUT: Duration = Duration::from_secs(10);
 
-impl Shared {
+impl ClientShared {
     pub fn login(&self) -> Option<&Login> {
         self.passes.as_ref()?.source.login()
     }
@@ -155,7 +155,7 @@ impl Shared {
     /// Tries to get new credentials after a port has rejected a request. `shown` is the credential counter
     /// from before the request. Returns whether the credentials have changed since then, so that a retry may
     /// succeed.
-    pub async fn show_more(self: &Arc<Self>, shown: u64, deadline: Deadline) -> Result<bool> {
+    pub async fn refresh_credentials(self: &Arc<Self>, shown: u64, deadline: Deadline) -> Result<bool> {
         let Some(passes) = &self.passes else {
             // The cluster was closed a moment ago, and the map does not show that yet.
             self.close_trust();
@@ -256,22 +256,22 @@ impl Shared {
     /// was deleted.
     fn get_pass<'a>(
         self: &'a Arc<Self>,
-        passes: &'a Passes,
+        passes: &'a PassState,
         timeout: Duration,
     ) -> BoxFuture<'a, Result<bool>> {
         Box::pin(async move {
             let answer = match &passes.source {
-                Source::Login(first) => {
+                PassSource::Login(first) => {
                     self.with_current_login(
                         first,
                         |login| async move { self.exchange(&login, timeout).await },
                     )
                     .await
                 }
-                Source::Key { gateway, id, .. } => {
+                PassSource::Key { gateway, id, .. } => {
                     gateway.get_access_key(id, timeout).await.map(|key| key.pass.unwrap_or_default())
                 }
-                Source::Issuer(issuer) => issuer
+                PassSource::Issuer(issuer) => issuer
                     .issue()
                     .await
                     .and_then(|pass| pass.ok_or_else(|| ClientError::not_found(issuer.user()))),
@@ -294,7 +294,7 @@ impl Shared {
     }
 
     pub async fn exchange(self: &Arc<Self>, login: &Login, timeout: Duration) -> Result<pb::Pass> {
-        let attempt = |peer: Peer, pass_on| {
+        let attempt = |peer: DaemonConnections, pass_on| {
             let header = Some(pb::RequestHeader { pass_on, ..self.header() });
             let op = Some(registry_request::Op::GetPass(shown(login)));
             self.registry_try(peer, pb::RegistryRequest { header, op })

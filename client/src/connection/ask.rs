@@ -14,8 +14,8 @@ use tonic::{Code, Status};
 
 use crate::connection::hops;
 use crate::connection::map::Map;
-use crate::connection::peer::{OVERDUE_AFTER, Peer};
-use crate::connection::shared::Shared;
+use crate::connection::peer::{DaemonConnections, OVERDUE_AFTER};
+use crate::connection::shared::ClientShared;
 use crate::error::{ClientError, Refusal, Result};
 use crate::metrics::Kind;
 
@@ -93,7 +93,7 @@ impl Deadline {
 }
 
 /// Wraps an error for which retrying on the same host would not help.
-pub(crate) fn hopeless<T>(error: ClientError) -> Outcome<Result<T>> {
+pub(crate) fn unrecoverable<T>(error: ClientError) -> Outcome<Result<T>> {
     let words = error.to_string();
     Outcome::Hopeless(Err(error), words)
 }
@@ -108,11 +108,11 @@ pub(crate) async fn within<R, T>(
         Ok(Err(status)) if matches!(status.code(), Code::OutOfRange | Code::Unimplemented) => {
             // The message is too large, or the server does not implement this protocol. A retry would fail in
             // the same way.
-            Err(hopeless(ClientError::protocol(reason(&status))))
+            Err(unrecoverable(ClientError::protocol(reason(&status))))
         }
         Ok(Err(status)) if has_other_secret(&status) => {
             let why = format!("permission denied: {}", reason(&status));
-            Err(hopeless(ClientError::refused(Refusal::PermissionDenied, why, "cluster")))
+            Err(unrecoverable(ClientError::refused(Refusal::PermissionDenied, why, "cluster")))
         }
         // The port rejected the request before it reached the service.
         Ok(Err(status)) if matches!(status.code(), Code::Unauthenticated | Code::PermissionDenied) => {
@@ -142,7 +142,7 @@ fn unreachable(group: GroupId, unanswered: &Unanswered, map: &Map, after: Durati
     ClientError::Unreachable { tried, after }
 }
 
-impl Shared {
+impl ClientShared {
     /// Sends a request to `target` until there is a reply or the deadline has passed. `attempt` sends the
     /// request once. It must send the same request each time, with the same session and sequence (CL-10), and
     /// with its second argument as `pass_on`. If a closed cluster rejects the request and this client can get
@@ -152,7 +152,7 @@ impl Shared {
         kind: Kind,
         target: Target,
         deadline: Deadline,
-        attempt: impl Fn(Peer, bool) -> F,
+        attempt: impl Fn(DaemonConnections, bool) -> F,
     ) -> Result<T> {
         let was_sent = AtomicBool::new(false);
         let attempt = |peer, pass_on| {
@@ -167,7 +167,7 @@ impl Shared {
             Err(error) if error.is_shut_out() => error,
             answer => return answer,
         };
-        if !self.show_more(shown, deadline).await? {
+        if !self.refresh_credentials(shown, deadline).await? {
             return Err(refusal);
         }
         self.ask_once(target, deadline, &attempt).await
@@ -178,12 +178,12 @@ impl Shared {
         self: &Arc<Self>,
         target: Target,
         deadline: Deadline,
-        attempt: &impl Fn(Peer, bool) -> F,
+        attempt: &impl Fn(DaemonConnections, bool) -> F,
     ) -> Result<T> {
         let group = target.group();
         // Maps come from the registry, so requests to the registry use the cached map without refreshing it.
         let is_registry = group == GroupId::SHUCKLE;
-        let known = if is_registry { self.map_at_hand() } else { self.map() };
+        let known = if is_registry { self.cached_map() } else { self.map() };
         let map = &*known;
         let patience = if group.shard().is_some() { &self.shard_patience } else { &self.other_patience };
         let began = self.asker.now();
@@ -191,7 +191,7 @@ impl Shared {
             // Short pings detect a frozen host quickly, but would close every connection to a host that is
             // short of CPU.
             let is_overdue = self.asker.now().saturating_sub(began) >= OVERDUE_AFTER;
-            let choose = |peer: Peer| if is_overdue { peer.for_overdue_request() } else { peer };
+            let choose = |peer: DaemonConnections| if is_overdue { peer.for_overdue_request() } else { peer };
             let asked = self.peer(&address).map(|peer| attempt(choose(peer), pass_on));
             async move {
                 let started = Instant::now();
@@ -200,7 +200,7 @@ impl Shared {
                     Err(error) => return Outcome::Gone(error.to_string()),
                 };
                 tracing::trace!(%group, %address, took = ?started.elapsed(), "asked");
-                hops::tell(map, group, &address, started);
+                hops::record(map, group, &address, started);
                 match outcome {
                     Outcome::Overloaded(_) => self.slowed.note(),
                     Outcome::Done(_) if deadline.kept.is_zero() => {
@@ -222,7 +222,7 @@ impl Shared {
         let question = Question { target, manner: strategy, until, renewal: deadline.renewal };
         match ask(&self.asker, question, renew, attempt).await {
             Ok(answer) => answer,
-            Err(unanswered) => Err(unreachable(group, &unanswered, &self.map_at_hand(), deadline.elapsed())),
+            Err(unanswered) => Err(unreachable(group, &unanswered, &self.cached_map(), deadline.elapsed())),
         }
     }
 }
@@ -232,7 +232,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn overload_moves_only_a_deadline_that_is_not_hard() {
+    fn overload_extends_only_soft_deadlines() {
         let timeout = Duration::from_secs(30);
         let began = Instant::now();
         let soft = Deadline { started: began, ..Deadline::unless_slowed(timeout) };

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
 use crate::connection::peer::connect;
-use crate::connection::shared::Shared;
+use crate::connection::shared::ClientShared;
 use crate::error::{ClientError, Result};
 
 /// Age after which the list of peers is refreshed in the background on its next use.
@@ -39,21 +39,21 @@ impl Default for PeerSettings {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Caches {
+pub(crate) struct PeerCaches {
     pub settings: OnceLock<PeerSettings>,
     pub sources: Mutex<Sources>,
     /// The peer group, with the time when its list was last requested.
-    group: OnceCell<Mutex<(Instant, Arc<Group>)>>,
+    group: OnceCell<Mutex<(Instant, Arc<PeerCacheGroup>)>>,
 }
 
 /// The caches of one login, each with its connection.
 #[derive(Debug, Default)]
-pub(crate) struct Group {
+pub(crate) struct PeerCacheGroup {
     pub listed: pb::Caches,
     pub channels: Vec<Channel>,
 }
 
-impl Shared {
+impl ClientShared {
     pub async fn list_caches(self: &Arc<Self>, op: pb::ListCaches, timeout: Duration) -> Result<pb::Caches> {
         match self.registry(registry_request::Op::ListCaches(op), timeout).await? {
             registry_reply::Result::Caches(caches) => Ok(caches),
@@ -62,9 +62,9 @@ impl Shared {
     }
 
     /// Returns the peer group. The group is empty if the registry does not reply, or runs an earlier version.
-    pub async fn peer_group(self: &Arc<Self>) -> Arc<Group> {
+    pub async fn peer_group(self: &Arc<Self>) -> Arc<PeerCacheGroup> {
         let first = || async {
-            Mutex::new((Instant::now(), self.renewed(&Group::default()).await.unwrap_or_default()))
+            Mutex::new((Instant::now(), self.renewed(&PeerCacheGroup::default()).await.unwrap_or_default()))
         };
         let (asked, group) = &mut *self.caches.group.get_or_init(first).await.lock();
         if asked.elapsed() > LIST_AGE_MAX {
@@ -81,7 +81,7 @@ impl Shared {
     }
 
     /// Fetches the list of caches again, reusing the connections of `old` that are still valid.
-    pub async fn renewed(self: &Arc<Self>, old: &Group) -> Option<Arc<Group>> {
+    pub async fn renewed(self: &Arc<Self>, old: &PeerCacheGroup) -> Option<Arc<PeerCacheGroup>> {
         let mut listed = self.list_caches(pb::ListCaches::default(), LIST_TIMEOUT).await.ok()?;
         // Peers only see a pass for the peer group, never a pass for the cluster (CA-4).
         let trust = Trust::of_secret(listed.secret[..].try_into().ok()?);
@@ -96,6 +96,6 @@ impl Shared {
             };
             channel.map(|channel| channels.push(channel)).is_some()
         });
-        Some(Arc::new(Group { listed, channels }))
+        Some(Arc::new(PeerCacheGroup { listed, channels }))
     }
 }

@@ -17,12 +17,12 @@ use eggs_wire_core::retry::Backoff;
 use futures_util::future::BoxFuture;
 use tracing::debug_span;
 
-use crate::connection::ask::{Deadline, hopeless, within};
+use crate::connection::ask::{Deadline, unrecoverable, within};
 use crate::connection::link_count;
 use crate::connection::map::Map;
-use crate::connection::peer::Peer;
+use crate::connection::peer::DaemonConnections;
 use crate::connection::requests::{CrossdirRequest, ShardRead};
-use crate::connection::shared::Shared;
+use crate::connection::shared::ClientShared;
 use crate::error::{ClientError, Result};
 use crate::metrics::Kind;
 use crate::types::ClusterSecret;
@@ -47,7 +47,7 @@ pub(super) type WithGrant = (shard_reply::Result, Option<pb::Shared>);
 
 /// Returns whether a rejected operation may succeed on a retry. `deadline` starts at the first reply, because
 /// a cluster that has just come back needs a moment for its disks, however long it was offline.
-fn worth_again(op: &write_op::Op, result: &pb::WriteResult, deadline: &Deadline, map: &Map) -> bool {
+fn is_retryable(op: &write_op::Op, result: &pb::WriteResult, deadline: &Deadline, map: &Map) -> bool {
     let Some(write_result::Result::Error(error)) = &result.result else { return false };
     match ShardError::from_code(error.code) {
         Some(ShardError::NoBlockServices) => {
@@ -92,7 +92,7 @@ fn is_large(op: &shard_request::Op) -> bool {
     matches!(op, shard_request::Op::Write(write) if write.token == 0 && write.encoded_len() > ENVELOPE_BYTES_MAX)
 }
 
-impl Shared {
+impl ClientShared {
     pub fn deadline(&self) -> Deadline {
         Deadline::unless_slowed(self.options.timeout)
     }
@@ -103,13 +103,13 @@ impl Shared {
 
     /// Sends a write with the session and sequence number of a session slot. A write that failed or was
     /// dropped may still be in progress, so only a reply frees the slot for the next write.
-    pub(super) async fn in_lane<T, F: Future<Output = Result<T>>>(
+    pub(super) async fn with_session_slot<T, F: Future<Output = Result<T>>>(
         &self,
         write: impl FnOnce(Ids) -> F,
     ) -> Result<T> {
-        let lane = self.lanes.lock().take(entropy);
+        let lane = self.session_slots.lock().take(entropy);
         let answer = write((lane.session, lane.sequence)).await?;
-        self.lanes.lock().answered(lane);
+        self.session_slots.lock().answered(lane);
         Ok(answer)
     }
 
@@ -155,7 +155,7 @@ impl Shared {
         shard: ShardId,
         ops: Vec<write_op::Op>,
     ) -> BoxFuture<'a, Result<Vec<pb::WriteResult>>> {
-        self.write_and_repeat(shard, ops, self.deadline(), worth_again)
+        self.write_and_repeat(shard, ops, self.deadline(), is_retryable)
     }
 
     /// Sends a write and retries its operations as needed. Every write from a caller goes through this
@@ -185,7 +185,7 @@ impl Shared {
             loop {
                 let deadline = self.slowed.extend(deadline);
                 let is_repeated = |n: usize| {
-                    is_refused(&results[n]) && repeats(&ops[n], &results[n], &answered, &self.map_at_hand())
+                    is_refused(&results[n]) && repeats(&ops[n], &results[n], &answered, &self.cached_map())
                 };
                 let again: Vec<usize> =
                     (0..ops.len()).filter(|&n| is_held(&results[n]) || is_repeated(n)).collect();
@@ -280,11 +280,11 @@ impl Shared {
                 }
             };
             let shown = self.shown();
-            let mut answer = self.in_lane(send).await?;
+            let mut answer = self.with_session_slot(send).await?;
             let denied = count_denied(&answer);
             // Resend the write only if none of its operations was applied.
             if denied > 0 && Box::pin(self.has_new_rights(shown)).await && denied == count {
-                answer = Box::pin(self.in_lane(send)).await?;
+                answer = Box::pin(self.with_session_slot(send)).await?;
             }
             match answer {
                 Ok(shard_reply::Result::Write(reply)) if reply.results.len() == count => {
@@ -324,7 +324,7 @@ impl Shared {
     ) -> BoxFuture<'a, Result<Result<WithGrant, pb::Error>>> {
         Box::pin(async move {
             let is_large = is_large(&op);
-            let attempt = |peer: Peer, pass_on| {
+            let attempt = |peer: DaemonConnections, pass_on| {
                 let peer = if is_large { peer.for_large_writes() } else { peer };
                 let header = self.authorized(self.header_of(ids, pass_on), op.shows_secret());
                 let tickets = self.tickets.show(|| eggs_proto::ticket::wanted(&op));
@@ -350,7 +350,7 @@ impl Shared {
 
     async fn shard_try(
         &self,
-        peer: Peer,
+        peer: DaemonConnections,
         request: pb::ShardRequest,
     ) -> Outcome<Result<Result<WithGrant, pb::Error>>> {
         let call = async move {
@@ -370,7 +370,7 @@ impl Shared {
         self.tickets.add(std::mem::take(&mut reply.tickets));
         let granted = reply.shared.take();
         let outcome = replies::of_shard(reply, &mut self.clock.lock(), self.elapsed());
-        let nothing = || hopeless(ClientError::protocol("empty reply from a shard"));
+        let nothing = || unrecoverable(ClientError::protocol("empty reply from a shard"));
         outcome.map_or_else(nothing, |outcome| outcome.map(|answer| Ok(answer.map(|reply| (reply, granted)))))
     }
 
@@ -391,10 +391,10 @@ impl Shared {
         let op = request.op();
         self.make_way_for(&op).await?;
         let _changing = self.transacting(&op);
-        let mut answer = self.in_lane(|ids| self.crossdir_call(op.clone(), ids, placing)).await?;
+        let mut answer = self.with_session_slot(|ids| self.crossdir_call(op.clone(), ids, placing)).await?;
         // A directory may have been marked while the transaction ran.
         if answer.as_ref().is_err_and(|error| error.code == eggs_proto::CrossdirError::OtherArea.code()) {
-            answer = self.in_lane(|ids| self.crossdir_call(op, ids, placing)).await?;
+            answer = self.with_session_slot(|ids| self.crossdir_call(op, ids, placing)).await?;
         }
         match answer {
             Ok(result) => R::reply(result).map(Ok),
@@ -414,7 +414,7 @@ impl Shared {
         placing: pb::Placing,
     ) -> BoxFuture<'a, Result<Result<crossdir_reply::Result, pb::Error>>> {
         Box::pin(async move {
-            let attempt = |peer: Peer, pass_on| {
+            let attempt = |peer: DaemonConnections, pass_on| {
                 let header = self.authorized(self.header_of(ids, pass_on), op.shows_secret());
                 let header = Some(header);
                 let op = Some(op.clone());
@@ -429,7 +429,7 @@ impl Shared {
 
     async fn crossdir_try(
         &self,
-        peer: Peer,
+        peer: DaemonConnections,
         request: pb::CrossdirRequest,
     ) -> Outcome<Result<Result<crossdir_reply::Result, pb::Error>>> {
         let client = CrossdirServiceClient::new(peer.meta);
@@ -439,7 +439,7 @@ impl Shared {
             Err(outcome) => return outcome,
         };
         let outcome = replies::of_crossdir(reply, &mut self.clock.lock(), self.elapsed());
-        let nothing = || hopeless(ClientError::protocol("empty reply from the coordinator"));
+        let nothing = || unrecoverable(ClientError::protocol("empty reply from the coordinator"));
         outcome.map_or_else(nothing, |outcome| outcome.map(Ok))
     }
 
@@ -455,7 +455,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_writes_waits_for_room_and_who_repairs_does_not() {
+    fn writes_wait_for_free_space_but_repairs_do_not() {
         let deadline = Deadline::new(Duration::from_secs(60));
         let refused = |error: ShardError| pb::WriteResult {
             result: Some(write_result::Result::Error(error.bare())),
@@ -464,10 +464,10 @@ mod tests {
         let writes = write_op::Op::StartEden(pb::StartEden::default());
         let map = Map::new(&pb::ClusterMapReply::default(), |_| None);
         let repairs = write_op::Op::PlaceReplacements(pb::PlaceReplacements::default());
-        assert!(worth_again(&writes, &refused(ShardError::NoBlockServices), &deadline, &map));
-        assert!(!worth_again(&repairs, &refused(ShardError::NoBlockServices), &deadline, &map));
-        assert!(worth_again(&repairs, &refused(ShardError::Busy), &deadline, &map));
-        assert!(!worth_again(&writes, &refused(ShardError::NotFound), &deadline, &map));
-        assert!(worth_again(&writes, &refused(ShardError::UnsupportedVersion), &deadline, &map));
+        assert!(is_retryable(&writes, &refused(ShardError::NoBlockServices), &deadline, &map));
+        assert!(!is_retryable(&repairs, &refused(ShardError::NoBlockServices), &deadline, &map));
+        assert!(is_retryable(&repairs, &refused(ShardError::Busy), &deadline, &map));
+        assert!(!is_retryable(&writes, &refused(ShardError::NotFound), &deadline, &map));
+        assert!(is_retryable(&writes, &refused(ShardError::UnsupportedVersion), &deadline, &map));
     }
 }

@@ -25,7 +25,7 @@ use crate::Client;
 use crate::connection::ask::{Deadline, Slowed};
 use crate::connection::call::READ;
 use crate::connection::lease::{PAUSE, boot_time};
-use crate::connection::shared::Shared;
+use crate::connection::shared::ClientShared;
 use crate::error::{ClientError, Refusal, Result};
 
 /// When a client acknowledges a change in a directory that it holds.
@@ -58,8 +58,8 @@ pub struct LateFailure {
 }
 
 #[derive(Debug)]
-pub(crate) struct Holding {
-    state: Mutex<State>,
+pub(crate) struct HoldsDriver {
+    state: Mutex<HoldsDriverState>,
     /// Wakes the background task.
     work: Notify,
     /// Notified when a job has finished.
@@ -68,7 +68,7 @@ pub(crate) struct Holding {
 }
 
 #[derive(Debug)]
-struct State {
+struct HoldsDriverState {
     holds: Holds,
     /// When the background task's timer next fires.
     wakes_at: Option<Duration>,
@@ -83,9 +83,10 @@ impl Client {
     pub fn hold_directories(&self, holder: &str, durable: Durable) {
         self.shared.holding.get_or_init(|| {
             let holds = Holds::new(holder.to_owned(), entropy(), durable == Durable::AtSync);
-            let state = Mutex::new(State { holds, wakes_at: None });
+            let state = Mutex::new(HoldsDriverState { holds, wakes_at: None });
             let slowed = Arc::clone(&self.shared.slowed);
-            let holding = Arc::new(Holding { state, work: Notify::new(), progress: Notify::new(), slowed });
+            let holding =
+                Arc::new(HoldsDriver { state, work: Notify::new(), progress: Notify::new(), slowed });
             let running = run(Arc::clone(&holding), Arc::downgrade(&self.shared), Handle::current());
             let runtime = self
                 .shared
@@ -166,7 +167,7 @@ impl Client {
     }
 }
 
-impl Holding {
+impl HoldsDriver {
     /// Runs `call` on the `Holds` state machine, and wakes the background task if a job has become due
     /// earlier.
     fn with<T>(&self, call: impl FnOnce(&mut Holds) -> T) -> T {
@@ -202,9 +203,9 @@ impl Holding {
 }
 
 /// A guard that notifies `Holds` if the caller of a queued change stops waiting.
-struct Awaiting<'a>(&'a Holding, ShardId, Option<Sequence>);
+struct AwaitGuard<'a>(&'a HoldsDriver, ShardId, Option<Sequence>);
 
-impl Drop for Awaiting<'_> {
+impl Drop for AwaitGuard<'_> {
     fn drop(&mut self) {
         if let Some(sequence) = self.2 {
             self.0.with(|holds| holds.abandon(self.1, sequence));
@@ -214,13 +215,13 @@ impl Drop for Awaiting<'_> {
 
 /// A guard that reports the outcome of a write that bypassed the queue to `Holds`, even if the caller is
 /// dropped.
-struct Passing<'a> {
-    holding: &'a Holding,
+struct BypassGuard<'a> {
+    holding: &'a HoldsDriver,
     pass: Option<Bypass>,
     is_in_flight: bool,
 }
 
-impl Drop for Passing<'_> {
+impl Drop for BypassGuard<'_> {
     fn drop(&mut self) {
         if let Some(pass) = self.pass.take() {
             self.holding.with(|holds| holds.have_passed(pass, !self.is_in_flight));
@@ -228,8 +229,8 @@ impl Drop for Passing<'_> {
     }
 }
 
-impl Shared {
-    fn holding(&self) -> Option<&Holding> {
+impl ClientShared {
+    fn holding(&self) -> Option<&HoldsDriver> {
         self.holding.get().map(|(holding, _)| &**holding)
     }
 
@@ -298,11 +299,11 @@ impl Shared {
         urgency: Urgency,
         deadline: Deadline,
     ) -> Result<Option<pb::WriteResult>> {
-        let Some(holding) = self.holding().filter(|_| self.map_at_hand().has_level_placeholders) else {
+        let Some(holding) = self.holding().filter(|_| self.cached_map().has_level_placeholders) else {
             return Ok(None);
         };
         let _changing = self.changing([op]);
-        let covers_files = self.map_at_hand().has_level_needs;
+        let covers_files = self.cached_map().has_level_needs;
         let change = |holds: &mut Holds| {
             holds.set_covers_files(covers_files);
             let now = Now { steady: boot_time(), time: self.now() };
@@ -312,7 +313,7 @@ impl Shared {
         match holding.when(deadline, change).await? {
             Change::Answered(result) => Ok(Some(*result)),
             Change::Awaited(sequence) => {
-                let mut awaiting = Awaiting(holding, shard, Some(sequence));
+                let mut awaiting = AwaitGuard(holding, shard, Some(sequence));
                 let result = holding.when(deadline, |holds| holds.outcome(sequence)).await?;
                 awaiting.2 = None;
                 Ok(Some(result))
@@ -345,7 +346,7 @@ impl Shared {
             }
             let (pass, token) = holding.with(|holds| (holds.pass(shard, &ops, boot_time()), holds.token()));
             let after = pass.after;
-            let mut passing = Passing { holding, pass: Some(pass), is_in_flight: false };
+            let mut passing = BypassGuard { holding, pass: Some(pass), is_in_flight: false };
             holding.passed(after, deadline).await?;
             let refusal =
                 passing.pass.as_ref().and_then(|pass| holding.state.lock().holds.refusal(pass, boot_time()));
@@ -373,7 +374,7 @@ impl Shared {
 }
 
 /// Runs the jobs of `Holds` in a loop. `bulk` is the runtime for work on file contents.
-async fn run(holding: Arc<Holding>, shared: Weak<Shared>, bulk: Handle) {
+async fn run(holding: Arc<HoldsDriver>, shared: Weak<ClientShared>, bulk: Handle) {
     let mut running = FuturesUnordered::new();
     let mut timer = pin!(sleep(Duration::ZERO));
     loop {
@@ -399,7 +400,7 @@ async fn run(holding: Arc<Holding>, shared: Weak<Shared>, bulk: Handle) {
     }
 }
 
-async fn perform(shared: Arc<Shared>, Job { id, work }: Job, bulk: Handle) -> (JobId, Done) {
+async fn perform(shared: Arc<ClientShared>, Job { id, work }: Job, bulk: Handle) -> (JobId, Done) {
     let done = match work {
         Work::Write(write, patience) => {
             let count = write.ops.len();

@@ -28,7 +28,7 @@ tokio::task_local! {
 }
 
 /// Records a request that was sent at `started`, if the caller wants a report.
-pub(crate) fn tell(map: &Map, group: GroupId, address: &Arc<str>, started: Instant) {
+pub(crate) fn record(map: &Map, group: GroupId, address: &Arc<str>, started: Instant) {
     let _ = HOPS.try_with(|hops| {
         let mut hops = hops.borrow_mut();
         if hops.len() < HOPS_MAX {
@@ -39,7 +39,7 @@ pub(crate) fn tell(map: &Map, group: GroupId, address: &Arc<str>, started: Insta
 }
 
 /// Runs `work`, and returns its result together with the requests that it sent.
-pub(crate) async fn heard<T>(work: impl Future<Output = T>) -> (T, Vec<Hop>) {
+pub(crate) async fn with_hops<T>(work: impl Future<Output = T>) -> (T, Vec<Hop>) {
     HOPS.scope(RefCell::default(), async {
         let done = work.await;
         (done, HOPS.with(RefCell::take))

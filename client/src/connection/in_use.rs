@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use eggs_client_core::needs::open_files::{OpenFiles, Report, TICK};
+use eggs_client_core::needs::open_files::{OpenFileReport, OpenFiles, TICK};
 use eggs_proto::limits::BATCH_OPS_MAX;
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::{InodeId, ServiceError, ShardError, ShardId, pb};
@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
 use super::ask::Deadline;
-use super::shared::Shared;
+use super::shared::ClientShared;
 use crate::Client;
 use crate::internal::Internal;
 
@@ -27,7 +27,7 @@ const EARLY_REPORT_TIMEOUT: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 pub(crate) struct Uses {
     holder: u64,
-    shards: Mutex<BTreeMap<ShardId, Arc<OfShard>>>,
+    shards: Mutex<BTreeMap<ShardId, Arc<ShardUses>>>,
     /// The runtime for reporting tasks, stored because guards may be created and dropped outside a runtime.
     runtime: Option<Handle>,
 }
@@ -35,14 +35,14 @@ pub(crate) struct Uses {
 /// The open files on one shard. Each shard has its own reports and task, so that a shard that is down does
 /// not delay the other shards.
 #[derive(Debug, Default)]
-struct OfShard {
-    state: Mutex<State>,
+struct ShardUses {
+    state: Mutex<ShardUsesState>,
     /// Held while reports are in flight, so that a release does not overtake an earlier report.
     sending: tokio::sync::Mutex<()>,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct ShardUsesState {
     files: OpenFiles,
     has_task: bool,
     /// Whether a task is already waiting to send releases. That task will also send any later releases.
@@ -56,17 +56,17 @@ impl Default for Uses {
 }
 
 impl Uses {
-    fn report(&self, file: InodeId, report: Report) -> pb::HoldFiles {
+    fn report(&self, file: InodeId, report: OpenFileReport) -> pb::HoldFiles {
         let is_written = self.of(file).state.lock().files.is_written(file);
         pb::HoldFiles {
             files: vec![file.0],
             holder: self.holder,
-            release: report == Report::Closed,
+            release: report == OpenFileReport::Closed,
             is_written,
         }
     }
 
-    fn of(&self, file: InodeId) -> Arc<OfShard> {
+    fn of(&self, file: InodeId) -> Arc<ShardUses> {
         self.shards.lock().entry(file.shard()).or_default().clone()
     }
 }
@@ -87,11 +87,11 @@ impl Drop for Withdrawn<'_> {
 
 /// Keeps a file from being purged or collected until its last clone is dropped ([`Client::use_file`]).
 #[derive(Debug, Clone)]
-pub struct InUse(Arc<Guard>);
+pub struct InUse(Arc<InUseGuard>);
 
 #[derive(Debug)]
-struct Guard {
-    shared: Arc<Shared>,
+struct InUseGuard {
+    shared: Arc<ClientShared>,
     file: InodeId,
     writes: bool,
 }
@@ -115,7 +115,7 @@ impl Client {
             state.has_task = true;
             runtime.spawn(report_while_open(Arc::downgrade(&shared), shard.clone()));
         }
-        InUse(Arc::new(Guard { shared, file, writes }))
+        InUse(Arc::new(InUseGuard { shared, file, writes }))
     }
 }
 
@@ -130,14 +130,14 @@ impl Internal<'_> {
 impl InUse {
     /// Reports the use to the cluster immediately. A failed report is retried in the background.
     pub async fn report(&self) {
-        let Guard { shared, file, .. } = &*self.0;
+        let InUseGuard { shared, file, .. } = &*self.0;
         let shard = shared.uses.of(*file);
         shard.state.lock().files.hurry(*file);
         shared.report_uses(&shard).await;
     }
 }
 
-impl Drop for Guard {
+impl Drop for InUseGuard {
     fn drop(&mut self) {
         let shard = self.shared.uses.of(self.file);
         let needs_task = {
@@ -154,7 +154,7 @@ impl Drop for Guard {
 }
 
 /// Sends periodic reports to a shard until none of its files is open.
-async fn report_while_open(shared: Weak<Shared>, shard: Arc<OfShard>) {
+async fn report_while_open(shared: Weak<ClientShared>, shard: Arc<ShardUses>) {
     loop {
         tokio::time::sleep(TICK).await;
         let Some(shared) = shared.upgrade() else { return };
@@ -167,7 +167,7 @@ async fn report_while_open(shared: Weak<Shared>, shard: Arc<OfShard>) {
     }
 }
 
-impl Shared {
+impl ClientShared {
     /// Releases the files that this client wants to purge, because a program may purge files that it still
     /// has readers for.
     pub async fn withdraw_uses(self: &Arc<Self>, files: Vec<InodeId>) -> Withdrawn<'_> {
@@ -192,7 +192,7 @@ impl Shared {
         let client = Client::new(self.clone());
         let _uses: Vec<InUse> = files.iter().map(|&file| client.use_file(file)).collect();
         let op = |file: &InodeId| {
-            let hold = self.uses.report(*file, Report::Open);
+            let hold = self.uses.report(*file, OpenFileReport::Open);
             pb::WriteOp { op: Some(Op::HoldFiles(hold)) }
         };
         let deadline = Deadline::new(EARLY_REPORT_TIMEOUT);
@@ -207,7 +207,7 @@ impl Shared {
 
     /// Sends the reports that are due. Failed reports are retried on the next tick, except for releases,
     /// because uses expire anyway.
-    fn report_uses<'a>(self: &'a Arc<Self>, shard: &'a OfShard) -> BoxFuture<'a, ()> {
+    fn report_uses<'a>(self: &'a Arc<Self>, shard: &'a ShardUses) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             let _sending = shard.sending.lock().await;
             shard.state.lock().is_releasing = false;
@@ -227,10 +227,10 @@ impl Shared {
     }
 
     /// Sends one batch of reports. Returns false if the batch should be retried.
-    async fn try_send_uses(self: &Arc<Self>, reports: &[(InodeId, Report)]) -> bool {
+    async fn try_send_uses(self: &Arc<Self>, reports: &[(InodeId, OpenFileReport)]) -> bool {
         let Some((first, _)) = reports.first() else { return true };
         // Use one operation per file, because a revoked grant makes the shard reject a whole operation.
-        let op = |&(file, report): &(InodeId, Report)| Op::HoldFiles(self.uses.report(file, report));
+        let op = |&(file, report): &(InodeId, OpenFileReport)| Op::HoldFiles(self.uses.report(file, report));
         let ops = reports.iter().map(op).collect();
         // A shard rejects these reports until it has reached the cluster's level, so retry all errors except
         // permission errors.

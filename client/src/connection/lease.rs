@@ -18,7 +18,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::Client;
 use crate::connection::ask::Deadline;
 use crate::connection::call::UPGRADE_TIMEOUT;
-use crate::connection::shared::Shared;
+use crate::connection::shared::ClientShared;
 use crate::error::{ClientError, Refusal, Result};
 
 /// The pause after a request that failed, or that the leader had no capacity to keep waiting.
@@ -31,7 +31,7 @@ const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
 /// ended. Dropping the value releases the lease.
 #[derive(Debug)]
 pub struct Lease {
-    shared: Arc<Shared>,
+    shared: Arc<ClientShared>,
     shard: ShardId,
     id: u64,
     fence: Fence,
@@ -45,10 +45,10 @@ pub struct Lease {
 /// gets its name before the lock passes to another holder, or never does, no matter how long this process is
 /// stopped or disconnected.
 #[derive(Debug, Clone)]
-pub struct Fence(watch::Sender<Standing>);
+pub struct Fence(watch::Sender<FenceState>);
 
 #[derive(Debug, Clone)]
-struct Standing {
+struct FenceState {
     /// The lease's current validity period. `None` if the lease has ended or is being released.
     tenure: Option<Tenure>,
     /// The `not_after` of each publication that has had no reply and may still take effect.
@@ -75,7 +75,7 @@ impl Client {
         if !map.has_level_placeholders {
             self.shared.renew_within(map.fetched, PAUSE * 4).await;
         }
-        self.shared.map_at_hand().has_level_placeholders
+        self.shared.cached_map().has_level_placeholders
     }
 
     /// Waits for the level that supports leases, which a new cluster reaches within seconds.
@@ -116,7 +116,7 @@ impl Client {
 impl Lease {
     /// Sends an operation that creates a lease, and starts renewing the lease.
     pub(crate) async fn take(
-        shared: &Arc<Shared>,
+        shared: &Arc<ClientShared>,
         shard: ShardId,
         lifetime: Duration,
         op: Op,
@@ -129,7 +129,7 @@ impl Lease {
             _ => return Err(ClientError::other_reply("lease")),
         };
         let tenure = Some(Tenure::new(lifetime, sent, Time(reply.ends_at)));
-        let fence = Fence(watch::Sender::new(Standing { tenure, unanswered: Vec::new() }));
+        let fence = Fence(watch::Sender::new(FenceState { tenure, unanswered: Vec::new() }));
         let renewing = tokio::spawn(renew(shared.clone(), shard, reply.lease, fence.clone()));
         Ok(Lease {
             shared: shared.clone(),
@@ -230,7 +230,7 @@ impl Drop for Lease {
     }
 }
 
-async fn renew(shared: Arc<Shared>, shard: ShardId, lease: u64, fence: Fence) {
+async fn renew(shared: Arc<ClientShared>, shard: ShardId, lease: u64, fence: Fence) {
     while fence.reaches(Tenure::renew_at).await {
         let sent = boot_time();
         let error = match shared.write_once(shard, Op::RenewLease(pb::RenewLease { lease })).await {
@@ -295,7 +295,7 @@ impl Fence {
     /// result and that deadline.
     async fn send(
         &self,
-        shared: &Arc<Shared>,
+        shared: &Arc<ClientShared>,
         shard: ShardId,
         mut op: Op,
     ) -> Result<(pb::WriteResult, Time)> {
@@ -323,7 +323,7 @@ impl Fence {
     }
 }
 
-impl Shared {
+impl ClientShared {
     async fn write_once(self: &Arc<Self>, shard: ShardId, op: Op) -> Result<pb::WriteResult> {
         let mut results = self.shard_write_once(shard, vec![op], self.deadline()).await?;
         results.pop().ok_or_else(|| ClientError::other_reply("write"))

@@ -11,7 +11,7 @@ use eggs_proto::{InodeId, ShardId, pb};
 use futures_util::future::join_all;
 
 use crate::connection::ask::Deadline;
-use crate::connection::shared::Shared;
+use crate::connection::shared::ClientShared;
 
 /// Timeout for a notification, long enough for an election. The name has already been changed, and the caller
 /// is waiting.
@@ -39,12 +39,12 @@ pub(super) fn of(replaces: &[bool], results: &[pb::WriteResult]) -> Vec<pb::Mark
     marks.filter(|mark| InodeId(mark.link).is_link()).collect()
 }
 
-impl Shared {
+impl ClientShared {
     /// Sends the marks that concern links to the links' shards. Skips `names_shard`, the shard with the
     /// names, which has already marked its own links.
-    pub async fn mark_links(self: &Arc<Self>, of_names: ShardId, mut marks: Vec<pb::MarkLink>) {
+    pub async fn mark_links(self: &Arc<Self>, names_shard: ShardId, mut marks: Vec<pb::MarkLink>) {
         let shard = |mark: &pb::MarkLink| InodeId(mark.link).shard();
-        marks.retain(|mark| InodeId(mark.link).is_link() && shard(mark) != of_names);
+        marks.retain(|mark| InodeId(mark.link).is_link() && shard(mark) != names_shard);
         marks.sort_by_key(shard);
         let mut writes = Vec::new();
         for of_shard in marks.chunk_by(|one, other| shard(one) == shard(other)) {

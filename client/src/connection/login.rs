@@ -18,7 +18,7 @@ use crate::error::{ClientError, Result};
 /// The environment variable that names a program's login file.
 const FILE_VARIABLE: &str = "EGGS_LOGIN_FILE";
 /// A user's default login file, relative to `$XDG_CONFIG_HOME` or `~/.config`.
-const USUAL_FILE: &str = "eggsfs/login";
+const DEFAULT_FILE: &str = "eggsfs/login";
 /// Maximum number of bytes read from a login file, which is more than any login needs.
 const FILE_BYTES_MAX: u64 = 64 << 10;
 /// Maximum number of addresses in a login. A cluster has at most five registry replicas, plus extra replicas
@@ -73,7 +73,7 @@ impl Login {
     /// Returns the path of this process's login file: the file named by `EGGS_LOGIN_FILE`, or else
     /// `eggsfs/login` in `$XDG_CONFIG_HOME` or `~/.config`. Returns `None` if there is no home directory.
     pub fn file() -> Option<PathBuf> {
-        named_file().or_else(usual_file)
+        named_file().or_else(default_file)
     }
 
     /// Loads the login of this process, if it has one.
@@ -81,7 +81,7 @@ impl Login {
     /// # Errors
     /// Fails if the file is damaged, or can be read by other users.
     pub fn find() -> Result<Option<Login>> {
-        find(named_file().as_deref(), usual_file().as_deref())
+        find(named_file().as_deref(), default_file().as_deref())
     }
 
     /// Returns the login that [`ClientBuilder::connect`](crate::ClientBuilder::connect) uses for these
@@ -92,7 +92,7 @@ impl Login {
     /// See [`Login::find`].
     pub fn find_for(addresses: &[String]) -> Result<Option<Login>> {
         let named = named_file();
-        let found = find(named.as_deref(), usual_file().as_deref())?;
+        let found = find(named.as_deref(), default_file().as_deref())?;
         Ok(found.filter(|login| named.is_some() || login.is_for(addresses)))
     }
 
@@ -196,10 +196,10 @@ fn named_file() -> Option<PathBuf> {
     variable(FILE_VARIABLE)
 }
 
-fn usual_file() -> Option<PathBuf> {
+fn default_file() -> Option<PathBuf> {
     let folder = variable("XDG_CONFIG_HOME").filter(|path| path.is_absolute());
     let folder = folder.or_else(|| Some(variable("HOME")?.join(".config")))?;
-    Some(folder.join(USUAL_FILE))
+    Some(folder.join(DEFAULT_FILE))
 }
 
 fn find(named: Option<&Path>, usual: Option<&Path>) -> Result<Option<Login>> {
@@ -258,7 +258,7 @@ mod tests {
     const GOLDEN: &str = "eggs-login-bigtcmbogaxdalrrhi2tambqbifgkz3homzdunjqgaybeiabaeaqcaibaeaqcaibaeaqcaibaeaqcaibaeaqcaibaeaqcaibaenagylonyrcaaqcaibaeaqcaibaeaqcaibaeaqcaibaeaqcaibaeaqcaibaeaqct4h4xfy";
 
     #[test]
-    fn a_login_is_read_from_a_file_that_only_its_user_can_read() {
+    fn login_file_must_be_private() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("new/folder/login");
         login().save(&path).unwrap();
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn a_login_file_gets_the_addresses_of_new_hosts() {
+    fn new_host_addresses_are_added_to_login_file() {
         let directory = tempfile::tempdir().unwrap();
         let [path, link] = ["login", "link"].map(|name| directory.path().join(name));
         login().save(&path).unwrap();
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_named_comes_before_the_usual_one() {
+    fn named_login_file_overrides_default() {
         let directory = tempfile::tempdir().unwrap();
         let [named, usual, missing] = ["named", "usual", "missing"].map(|name| directory.path().join(name));
         let other = Login { name: "bob".to_owned(), ..login() };
@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_says_where_the_login_is_for() {
+    fn wrong_cluster_error_names_login_addresses() {
         let refusal = ClientError::login_elsewhere(&login().addresses, Path::new("/home/ann/login"));
         assert_eq!(refusal.refusal(), Some(crate::Refusal::PermissionDenied));
         let words = refusal.to_string();
@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn a_login_is_for_the_addresses_that_it_names() {
+    fn login_matches_only_its_own_addresses() {
         let is_for = |addresses: &[&str]| {
             login().is_for(&addresses.iter().copied().map(str::to_owned).collect::<Vec<_>>())
         };

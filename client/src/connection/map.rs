@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
 
-use eggs_client_core::slow_host::Writable;
+use eggs_client_core::slow_host::WritableHosts;
 use eggs_client_core::width::Width;
 use eggs_proto::limits::{
     BLOCK_SERVICES_MAX, CLASS_CLOUD, CLASS_HDD, LEVEL, LEVEL_DRIVES, LEVEL_NEEDS, LEVEL_PAST,
@@ -13,7 +13,7 @@ use eggs_proto::limits::{
 };
 use eggs_proto::{BlockServiceId, flags, pb};
 
-use crate::connection::peer::Peer;
+use crate::connection::peer::DaemonConnections;
 
 /// A host has ample free space while at least `1 / AMPLE_SHARE` of its capacity is free.
 const AMPLE_SHARE: i128 = 8;
@@ -23,9 +23,9 @@ pub(crate) struct Map {
     /// Host names by address, for use in messages.
     hosts: BTreeMap<Arc<str>, String>,
     /// The connection, flags and storage class of each block service, by id.
-    services: BTreeMap<u64, (Peer, u32, u32)>,
+    services: BTreeMap<u64, (DaemonConnections, u32, u32)>,
     /// The host and path of each disk that is lost or down, for use in messages.
-    away: BTreeMap<u64, String>,
+    offline_disks: BTreeMap<u64, String>,
     /// The addresses of all hosts that serve each bucket.
     bucket_hosts: BTreeMap<u64, Vec<String>>,
     pub calendar: pb::Calendar,
@@ -48,7 +48,7 @@ pub(crate) struct Map {
     /// Whether any disk has the cloud storage class, which normally belongs to buckets.
     pub has_cloud_on_disks: bool,
     pub layouts: Option<pb::Layouts>,
-    pub writable: Writable,
+    pub writable: WritableHosts,
     pub width: Width,
     pub fetched: Instant,
 }
@@ -56,7 +56,7 @@ pub(crate) struct Map {
 impl Map {
     /// Builds the map from a registry reply. `peer` returns the connection to an address. Invalid addresses
     /// count as absent.
-    pub fn new(reply: &pb::ClusterMapReply, peer: impl Fn(&str) -> Option<Peer>) -> Map {
+    pub fn new(reply: &pb::ClusterMapReply, peer: impl Fn(&str) -> Option<DaemonConnections>) -> Map {
         let mut hosts = BTreeMap::<Arc<str>, String>::new();
         for store in reply.stores.iter().filter(|store| !store.address.is_empty()) {
             if store.alive || !hosts.contains_key(store.address.as_str()) {
@@ -78,7 +78,7 @@ impl Map {
             || reply.block_services.iter().filter(|info| info.storage_class == u32::from(CLASS_CLOUD));
         let has_bucket = cloud().any(|info| flags::is_bucket(info.flags) && flags::writable(info.flags));
         let has_cloud_on_disks = cloud().any(|info| !flags::is_bucket(info.flags));
-        let away = reply.block_services.iter().filter(|info| {
+        let offline_disks = reply.block_services.iter().filter(|info| {
             info.flags & (flags::LOST | flags::STALE) != 0
                 && !flags::is_bucket(info.flags)
                 && !info.path.is_empty()
@@ -88,16 +88,18 @@ impl Map {
         };
         let hosts_with = |is| disks(is).map(|info| &info.address).collect::<BTreeSet<_>>().len();
         let hard_disks = disks(flags::readable).filter(|info| info.storage_class == u32::from(CLASS_HDD));
-        let writable = Writable {
+        let writable = WritableHosts {
             hosts: hosts_with(flags::writable),
             drives: disks(flags::writable).map(pb::BlockServiceInfo::drive).collect::<BTreeSet<_>>().len(),
-            has_ample_room: has_ample_room(disks(flags::writable)),
+            has_ample_space: has_ample_space(disks(flags::writable)),
         };
         Map {
             writable,
             width: Width::new(hosts_with(flags::readable), hard_disks.count()),
             hosts,
-            away: away.map(|info| (info.id, format!("{}:{}", info.host, info.path))).collect(),
+            offline_disks: offline_disks
+                .map(|info| (info.id, format!("{}:{}", info.host, info.path)))
+                .collect(),
             services,
             bucket_hosts: bucket_hosts.collect(),
             calendar: reply.calendar.clone().unwrap_or_default(),
@@ -122,13 +124,15 @@ impl Map {
     /// Adds the host and path to each id in `message` that refers to one of `disks`, if that disk is lost or
     /// down.
     pub fn name_disks(&self, mut message: String, disks: impl IntoIterator<Item = BlockServiceId>) -> String {
-        for (disk, place) in disks.into_iter().filter_map(|disk| Some((disk, self.away.get(&disk.0)?))) {
+        for (disk, place) in
+            disks.into_iter().filter_map(|disk| Some((disk, self.offline_disks.get(&disk.0)?)))
+        {
             message = message.replace(&format!(" on {disk}:"), &format!(" on disk {place} ({disk}):"));
         }
         message
     }
 
-    pub fn service(&self, service: BlockServiceId) -> Option<&Peer> {
+    pub fn service(&self, service: BlockServiceId) -> Option<&DaemonConnections> {
         self.services.get(&service.0).map(|(peer, ..)| peer)
     }
 
@@ -159,10 +163,11 @@ impl Map {
     }
 
     /// Returns whether the registry would place new blocks of this storage class on the block service.
-    pub fn takes(&self, service: BlockServiceId, storage_class: u8) -> bool {
-        let takes =
-            |&(_, bits, class): &(Peer, u32, u32)| flags::writable(bits) && class == u32::from(storage_class);
-        self.services.get(&service.0).is_some_and(takes)
+    pub fn accepts_class(&self, service: BlockServiceId, storage_class: u8) -> bool {
+        let accepts_class = |&(_, bits, class): &(DaemonConnections, u32, u32)| {
+            flags::writable(bits) && class == u32::from(storage_class)
+        };
+        self.services.get(&service.0).is_some_and(accepts_class)
     }
 
     /// All disks, with the addresses of their daemons.
@@ -171,15 +176,16 @@ impl Map {
     }
 
     /// One connection for each daemon that has disks.
-    pub fn block_peers(&self) -> Vec<Peer> {
-        let mut peers: Vec<Peer> = self.services.values().map(|(peer, ..)| peer.clone()).collect();
+    pub fn block_peers(&self) -> Vec<DaemonConnections> {
+        let mut peers: Vec<DaemonConnections> =
+            self.services.values().map(|(peer, ..)| peer.clone()).collect();
         peers.sort_by(|a, b| a.address.cmp(&b.address));
         peers.dedup_by(|a, b| a.address == b.address);
         peers
     }
 }
 
-fn has_ample_room<'a>(disks: impl Iterator<Item = &'a pb::BlockServiceInfo>) -> bool {
+fn has_ample_space<'a>(disks: impl Iterator<Item = &'a pb::BlockServiceInfo>) -> bool {
     let mut surpluses = BTreeMap::<&str, i128>::new();
     for disk in disks {
         let surplus = i128::from(disk.available_bytes) - i128::from(disk.capacity_bytes) / AMPLE_SHARE;
@@ -201,7 +207,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_host_of_a_live_store_has_its_address() {
+    fn shared_address_resolves_to_host_of_live_store() {
         let store = |host: &str, alive| pb::StoreInfo {
             host: host.to_owned(),
             address: "a:1".to_owned(),

@@ -14,25 +14,25 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 
 use crate::Client;
-use crate::connection::shared::Shared;
+use crate::connection::shared::ClientShared;
 use crate::error::Result;
 
 /// Time without a reply after which a shard counts as offline. Longer than an election, so that the loss of
 /// one host does not cause stale replies.
-const AWAY_AFTER: Duration = Duration::from_secs(3);
+const OFFLINE_AFTER: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Default)]
 pub(crate) struct Offline {
     answers: Mutex<Answers>,
     /// The shards that are offline. Each has a task that retries one read until the shard is back.
-    away: Mutex<BTreeSet<ShardId>>,
+    offline_shards: Mutex<BTreeSet<ShardId>>,
 }
 
 /// A guard that invalidates cached replies when a change ends, whatever its outcome. It invalidates the
 /// listed names, or everything if there is no list.
-pub(crate) struct Changing<'a>(&'a Offline, Option<Vec<(InodeId, Bytes)>>);
+pub(crate) struct InvalidationGuard<'a>(&'a Offline, Option<Vec<(InodeId, Bytes)>>);
 
-impl Drop for Changing<'_> {
+impl Drop for InvalidationGuard<'_> {
     fn drop(&mut self) {
         let mut answers = self.0.answers.lock();
         match &self.1 {
@@ -58,7 +58,7 @@ impl Client {
 
 type Reply = Result<Result<shard_reply::Result, pb::Error>>;
 
-impl Shared {
+impl ClientShared {
     pub(super) fn read_or_recall(
         self: &Arc<Self>,
         shard: ShardId,
@@ -71,8 +71,8 @@ impl Shared {
         Box::pin(async move {
             let read = offline.answers.lock().asked(&question);
             let recall = async {
-                if !offline.away.lock().contains(&shard) {
-                    tokio::time::sleep(AWAY_AFTER).await;
+                if !offline.offline_shards.lock().contains(&shard) {
+                    tokio::time::sleep(OFFLINE_AFTER).await;
                 }
                 offline.answers.lock().last(&question)
             };
@@ -80,7 +80,7 @@ impl Shared {
                 biased;
                 Some(last) = recall => {
                     self.counters.offline_answers.add(1);
-                    if offline.away.lock().insert(shard) {
+                    if offline.offline_shards.lock().insert(shard) {
                         tokio::spawn(await_return(Arc::downgrade(self), shard, question.clone(), op));
                     }
                     Ok(match last {
@@ -100,13 +100,13 @@ impl Shared {
     pub(super) fn changing<'a>(
         &self,
         ops: impl IntoIterator<Item = &'a write_op::Op>,
-    ) -> Option<Changing<'_>> {
+    ) -> Option<InvalidationGuard<'_>> {
         let offline = self.offline.get()?;
         let names: Option<Vec<_>> = ops.into_iter().map(changed_by).collect();
-        Some(Changing(offline, names.map(|names| names.concat())))
+        Some(InvalidationGuard(offline, names.map(|names| names.concat())))
     }
 
-    pub(super) fn transacting(&self, op: &crossdir_request::Op) -> Option<Changing<'_>> {
+    pub(super) fn transacting(&self, op: &crossdir_request::Op) -> Option<InvalidationGuard<'_>> {
         use crossdir_request::Op;
         let offline = self.offline.get()?;
         let itself = Bytes::new();
@@ -117,16 +117,16 @@ impl Shared {
             Op::Move(op) => {
                 vec![(op.old_directory, &op.old_name), (op.new_directory, &op.new_name), (op.target, &itself)]
             }
-            _ => return Some(Changing(offline, None)),
+            _ => return Some(InvalidationGuard(offline, None)),
         };
-        Some(Changing(
+        Some(InvalidationGuard(
             offline,
             Some(names.into_iter().map(|(inode, name)| (InodeId(inode), name.clone())).collect()),
         ))
     }
 }
 
-async fn await_return(shared: Weak<Shared>, shard: ShardId, question: Question, op: shard_request::Op) {
+async fn await_return(shared: Weak<ClientShared>, shard: ShardId, question: Question, op: shard_request::Op) {
     tracing::warn!(%shard, "a shard does not answer; its earlier answers are used");
     while let Some(shared) = shared.upgrade() {
         let Some(offline) = shared.offline.get() else { return };
@@ -141,7 +141,7 @@ async fn await_return(shared: Weak<Shared>, shard: ShardId, question: Question, 
             ),
         }
         tracing::info!(%shard, "the shard answers again");
-        offline.away.lock().remove(&shard);
+        offline.offline_shards.lock().remove(&shard);
         return;
     }
 }

@@ -9,8 +9,8 @@ use eggs_proto::pb;
 use parking_lot::Mutex;
 
 use crate::connection::login::Login;
-use crate::connection::renewal::Renewal;
-use crate::connection::shared::Shared;
+use crate::connection::renewal::LoginRenewal;
+use crate::connection::shared::ClientShared;
 use crate::connection::visitors::PassIssuer;
 
 /// Minimum interval between pass requests of a client that is denied repeatedly, after an initial burst.
@@ -19,11 +19,11 @@ const DENIED_BURST: u32 = 8;
 
 /// The source of a client's passes.
 #[derive(Debug)]
-pub(crate) enum Source {
+pub(crate) enum PassSource {
     Login(Login),
     /// An access key, which the gateway's client fetches.
     Key {
-        gateway: Arc<Shared>,
+        gateway: Arc<ClientShared>,
         id: String,
         user: String,
     },
@@ -33,20 +33,20 @@ pub(crate) enum Source {
 
 /// A client's source of passes, and the results of its pass requests.
 #[derive(Debug)]
-pub(crate) struct Passes {
-    pub source: Source,
+pub(crate) struct PassState {
+    pub source: PassSource,
     /// The file that the login was read from. Unset if a program supplied the login directly.
     pub file: OnceLock<PathBuf>,
     /// Addresses of the registry that are in the file, or that this client has tried to add.
     pub kept: Mutex<Vec<String>>,
-    pub renewal: Renewal,
-    pub asked: Mutex<Asked>,
+    pub renewal: LoginRenewal,
+    pub asked: Mutex<PassHistory>,
     /// Held by the task that asks for a pass.
     pub asking: tokio::sync::Mutex<()>,
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Asked {
+pub(crate) struct PassHistory {
     /// When a pass was last requested from the registry.
     pub at: Option<Instant>,
     /// Number of passes received so far.
@@ -64,31 +64,31 @@ pub(crate) struct Asked {
     rested_at: Option<Instant>,
 }
 
-impl Source {
+impl PassSource {
     pub fn login(&self) -> Option<&Login> {
         match self {
-            Source::Login(login) => Some(login),
-            Source::Key { .. } | Source::Issuer(_) => None,
+            PassSource::Login(login) => Some(login),
+            PassSource::Key { .. } | PassSource::Issuer(_) => None,
         }
     }
 
     pub fn user(&self) -> &str {
         match self {
-            Source::Login(login) => &login.name,
-            Source::Key { user, .. } => user,
-            Source::Issuer(issuer) => issuer.user(),
+            PassSource::Login(login) => &login.name,
+            PassSource::Key { user, .. } => user,
+            PassSource::Issuer(issuer) => issuer.user(),
         }
     }
 }
 
-impl Passes {
-    pub fn new(source: Source) -> Passes {
+impl PassState {
+    pub fn new(source: PassSource) -> PassState {
         let kept = Mutex::new(source.login().map(|login| login.addresses.clone()).unwrap_or_default());
-        Passes {
+        PassState {
             source,
             file: OnceLock::new(),
             kept,
-            renewal: Renewal::default(),
+            renewal: LoginRenewal::default(),
             asked: Mutex::default(),
             asking: tokio::sync::Mutex::default(),
         }
@@ -99,7 +99,7 @@ impl Passes {
     }
 }
 
-impl Asked {
+impl PassHistory {
     pub fn take(&mut self, pass: &pb::Pass) {
         let rights = Some((pass.role(), pass.grants.clone()));
         (self.at, self.passes) = (Some(Instant::now()), self.passes + 1);
@@ -128,7 +128,7 @@ mod tests {
 
     #[test]
     fn denials_cause_few_requests() {
-        let mut asked = Asked::default();
+        let mut asked = PassHistory::default();
         let start = Instant::now();
         let mut count = |now| (0..100).filter(|_| asked.may_ask_after_denial(now)).count();
         assert_eq!(count(start), DENIED_BURST as usize);

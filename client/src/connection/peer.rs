@@ -10,9 +10,9 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
-use crate::connection::passes::Source;
-use crate::connection::pool::Pool;
-use crate::connection::shared::Shared;
+use crate::connection::passes::PassSource;
+use crate::connection::pool::ConnectionPool;
+use crate::connection::shared::ClientShared;
 use crate::error::{ClientError, Result};
 use crate::internal::Internal;
 
@@ -43,39 +43,39 @@ const LARGE_WRITES: Purpose = Purpose { ping: [Duration::from_secs(1), Duration:
 /// The connections to one daemon. Metadata has its own connection, so that it never waits behind blocks or
 /// large writes. Each connection opens on its first request.
 #[derive(Debug, Clone)]
-pub(crate) struct Peer {
+pub(crate) struct DaemonConnections {
     pub address: Arc<str>,
     /// The address that is actually dialed. It differs from `address` if the port is forwarded.
     pub dialed: Arc<str>,
     pub meta: Channel,
     pub bulk: Channel,
     /// A pool of `bulk` and additional connections of the same kind, for block contents.
-    pub transfers: Pool<Channel>,
+    pub transfers: ConnectionPool<Channel>,
     /// The connection for large metadata writes. Unlike `bulk`, it is always encrypted like `meta`.
     pub large_writes: Channel,
     /// Replaces `meta` for requests that are overdue.
     pub slow_meta: Channel,
     /// Replaces `shard_calls` for requests that are overdue.
-    pub slow_shard_calls: Pool<Calls>,
+    pub slow_shard_calls: ConnectionPool<Calls>,
     /// Streams of short calls, over `meta`.
-    pub shard_calls: Pool<Calls>,
-    pub block_calls: Pool<Calls>,
-    pub block_writes: Pool<Calls>,
+    pub shard_calls: ConnectionPool<Calls>,
+    pub block_calls: ConnectionPool<Calls>,
+    pub block_writes: ConnectionPool<Calls>,
     /// A stream over `bulk`, for short blocks.
-    pub block_fetches: Pool<Calls>,
+    pub block_fetches: ConnectionPool<Calls>,
     pub fetch_queue: Arc<Mutex<FetchQueue<oneshot::Sender<()>>>>,
 }
 
-impl Peer {
+impl DaemonConnections {
     /// Returns a handle to this daemon that sends metadata requests over the connection for large writes.
-    pub fn for_large_writes(self) -> Peer {
-        Peer { meta: self.large_writes.clone(), ..self }
+    pub fn for_large_writes(self) -> DaemonConnections {
+        DaemonConnections { meta: self.large_writes.clone(), ..self }
     }
 
     /// Returns a handle to this daemon that sends metadata requests over a connection that tolerates a slow
     /// host.
-    pub fn for_overdue_request(self) -> Peer {
-        Peer { meta: self.slow_meta.clone(), shard_calls: self.slow_shard_calls.clone(), ..self }
+    pub fn for_overdue_request(self) -> DaemonConnections {
+        DaemonConnections { meta: self.slow_meta.clone(), shard_calls: self.slow_shard_calls.clone(), ..self }
     }
 }
 
@@ -103,10 +103,15 @@ impl Internal<'_> {
     }
 }
 
-pub(crate) fn connect(shared: &Shared, address: &str, trust: Option<&Trust>) -> Result<Peer> {
+pub(crate) fn connect(
+    shared: &ClientShared,
+    address: &str,
+    trust: Option<&Trust>,
+) -> Result<DaemonConnections> {
     let runtimes = shared.runtimes.get();
     // Only an S3 gateway has clients that use access keys, and the gateway may run inside a host's process.
-    let is_of_key = shared.passes.as_ref().is_some_and(|passes| matches!(passes.source, Source::Key { .. }));
+    let is_of_key =
+        shared.passes.as_ref().is_some_and(|passes| matches!(passes.source, PassSource::Key { .. }));
     let prefer_inside = |connected: Result<Channel, AddressError>| match connected {
         Ok(channel) if is_of_key => Ok(channel.or_inside(address)),
         connected => connected.map_err(|error| ClientError::Invalid(error.to_string())),
@@ -116,18 +121,20 @@ pub(crate) fn connect(shared: &Shared, address: &str, trust: Option<&Trust>) -> 
     let _on = runtimes.map(|runtimes| runtimes.bulk.enter());
     let bulk = channel(&BLOCKS, trust.map(Trust::for_blocks).as_ref())?;
     let workers = Handle::current();
-    let transfers = Pool::new(bulk.clone(), &workers);
+    let transfers = ConnectionPool::new(bulk.clone(), &workers);
     let large_writes = prefer_inside(eggs_wire::connect_patiently(address, &LARGE_WRITES, trust))?;
-    let block_fetches = Pool::new(Calls::new(bulk.clone(), "/eggs.v1.BlockCalls/Open"), &workers);
+    let block_fetches = ConnectionPool::new(Calls::new(bulk.clone(), "/eggs.v1.BlockCalls/Open"), &workers);
     let _on = runtimes.map(|runtimes| runtimes.for_calls().enter());
     let is_upkeep = shared.is_upkeep.load(Ordering::Relaxed);
     let meta = channel(if is_upkeep { &UPKEEP_CALLS } else { &CALLS }, trust)?;
-    let shard_calls = Pool::new(Calls::new(meta.clone(), "/eggs.v1.ShardCalls/Open"), &workers);
+    let shard_calls = ConnectionPool::new(Calls::new(meta.clone(), "/eggs.v1.ShardCalls/Open"), &workers);
     let slow_meta = prefer_inside(eggs_wire::connect_patiently(address, &SLOW_CALLS, trust))?;
-    let slow_shard_calls = Pool::new(Calls::new(slow_meta.clone(), "/eggs.v1.ShardCalls/Open"), &workers);
-    let block_calls = Pool::new(Calls::new(meta.clone(), "/eggs.v1.BlockCalls/Open"), &workers);
-    let block_writes = Pool::new(Calls::new(meta.clone(), "/eggs.v1.BlockCalls/OpenWrites"), &workers);
-    Ok(Peer {
+    let slow_shard_calls =
+        ConnectionPool::new(Calls::new(slow_meta.clone(), "/eggs.v1.ShardCalls/Open"), &workers);
+    let block_calls = ConnectionPool::new(Calls::new(meta.clone(), "/eggs.v1.BlockCalls/Open"), &workers);
+    let block_writes =
+        ConnectionPool::new(Calls::new(meta.clone(), "/eggs.v1.BlockCalls/OpenWrites"), &workers);
+    Ok(DaemonConnections {
         address: address.into(),
         dialed: address.into(),
         meta,

@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_known_of_directories_is_bounded() {
+    fn placement_cache_size_is_bounded() {
         let mut placings = PlacementCache::default();
         for n in 0..2 * PLACINGS_MAX as u64 {
             placings.learn(InodeId(n), pb::Placing::Stays);

@@ -23,10 +23,10 @@ const CLOSED_AFTER: Duration = Duration::from_secs(10);
 
 /// A pool of connections to one daemon that grows with the load. Cheap to clone.
 #[derive(Debug, Clone)]
-pub(crate) struct Pool<T>(Arc<Mutex<State<T>>>);
+pub(crate) struct ConnectionPool<T>(Arc<Mutex<ConnectionPoolState<T>>>);
 
 #[derive(Debug)]
-struct State<T> {
+struct ConnectionPoolState<T> {
     /// The open connections. The first connection is never closed.
     connections: Vec<T>,
     connections_max: usize,
@@ -37,23 +37,23 @@ struct State<T> {
     was_busy: bool,
 }
 
-impl Pool<Channel> {
+impl ConnectionPool<Channel> {
     pub fn for_bytes(&self, bytes: u32) -> Channel {
         self.next(bytes as usize, BYTES_MAX, Channel::another)
     }
 }
 
-impl Pool<Calls> {
+impl ConnectionPool<Calls> {
     pub fn for_call(&self) -> Calls {
         self.next(1, CALLS_MAX, Calls::another)
     }
 }
 
-impl<T: Clone + Send + 'static> Pool<T> {
+impl<T: Clone + Send + 'static> ConnectionPool<T> {
     /// Creates a pool with one connection. Additional connections run on `runtime`, and leave half of its
     /// workers for other work.
-    pub fn new(first: T, runtime: &Handle) -> Pool<T> {
-        Pool(Arc::new(Mutex::new(State {
+    pub fn new(first: T, runtime: &Handle) -> ConnectionPool<T> {
+        ConnectionPool(Arc::new(Mutex::new(ConnectionPoolState {
             connections: vec![first],
             connections_max: CONNECTIONS_MAX.min(runtime.metrics().num_workers() / 2),
             runtime: runtime.clone(),
@@ -85,7 +85,7 @@ impl<T: Clone + Send + 'static> Pool<T> {
 
 /// Closes the additional connections once the load has dropped. Requests in flight keep their connections
 /// until they finish.
-async fn close_when_calm<T>(pool: Weak<Mutex<State<T>>>) {
+async fn close_when_calm<T>(pool: Weak<Mutex<ConnectionPoolState<T>>>) {
     loop {
         sleep(CLOSED_AFTER).await;
         if pool.upgrade().is_none_or(|pool| pool.lock().close_if_calm()) {
@@ -94,7 +94,7 @@ async fn close_when_calm<T>(pool: Weak<Mutex<State<T>>>) {
     }
 }
 
-impl<T> State<T> {
+impl<T> ConnectionPoolState<T> {
     /// Closes the additional connections if one connection has been enough since the last call, and returns
     /// whether that was the case.
     fn close_if_calm(&mut self) -> bool {
@@ -112,7 +112,7 @@ mod tests {
 
     #[tokio::test]
     async fn connections_follow_the_load() {
-        let pool = Pool::new("first", &Handle::current());
+        let pool = ConnectionPool::new("first", &Handle::current());
         pool.0.lock().connections_max = CONNECTIONS_MAX;
         for (load, on_first) in [(10, 12), (11, 6), (1000, 3), (10, 12)] {
             let period = || {

@@ -15,18 +15,18 @@ use eggs_wire_core::replies;
 use futures_util::future::BoxFuture;
 use tracing::debug_span;
 
-use crate::connection::ask::{Deadline, hopeless, within};
+use crate::connection::ask::{Deadline, unrecoverable, within};
 use crate::connection::call::{Ids, READ, TRY_MAX};
 use crate::connection::login::Login;
-use crate::connection::passes::Source;
-use crate::connection::peer::Peer;
+use crate::connection::passes::PassSource;
+use crate::connection::peer::DaemonConnections;
 use crate::connection::requests::RegistryRequest;
-use crate::connection::shared::Shared;
+use crate::connection::shared::ClientShared;
 use crate::error::{ClientError, Refusal, Result};
 use crate::metrics::Kind;
 use crate::types::{ClusterSecret, Options};
 
-impl Shared {
+impl ClientShared {
     pub async fn ask_registry<R: RegistryRequest>(self: &Arc<Self>, request: R) -> Result<R::Reply> {
         R::reply(self.registry(request.op(), self.options.timeout).await?)
     }
@@ -44,7 +44,7 @@ impl Shared {
         timeout: Duration,
     ) -> BoxFuture<'a, Result<registry_reply::Result>> {
         Box::pin(async move {
-            let send = || self.in_lane(|ids| self.registry_and_peer(op.clone(), ids, timeout));
+            let send = || self.with_session_slot(|ids| self.registry_and_peer(op.clone(), ids, timeout));
             let is_denied = |answer: &Result<_>| {
                 answer.as_ref().is_err_and(|error| error.refusal() == Some(Refusal::PermissionDenied))
             };
@@ -59,8 +59,8 @@ impl Shared {
         op: registry_request::Op,
         ids: Ids,
         timeout: Duration,
-    ) -> Result<(registry_reply::Result, Peer)> {
-        let attempt = |peer: Peer, pass_on| {
+    ) -> Result<(registry_reply::Result, DaemonConnections)> {
+        let attempt = |peer: DaemonConnections, pass_on| {
             let header = self.authorized(self.header_of(ids, pass_on), op.needs().secret);
             let request = pb::RegistryRequest { header: Some(header), op: Some(op.clone()) };
             async move {
@@ -75,7 +75,7 @@ impl Shared {
 
     pub async fn registry_try(
         &self,
-        peer: Peer,
+        peer: DaemonConnections,
         request: pb::RegistryRequest,
     ) -> Outcome<Result<registry_reply::Result>> {
         let feature = request.op.as_ref().and_then(newer_feature);
@@ -86,7 +86,7 @@ impl Shared {
             Err(outcome) => return outcome,
         };
         let outcome = replies::of_registry(reply, &mut self.clock.lock(), self.elapsed());
-        let nothing = || hopeless(ClientError::protocol("empty reply from the registry"));
+        let nothing = || unrecoverable(ClientError::protocol("empty reply from the registry"));
         let refused = |error: pb::Error| match feature {
             Some(feature) if error.registry_cause() == pb::ErrorCause::UnknownOperation => {
                 let reason = format!("{feature} is not possible until all hosts are upgraded");
@@ -127,7 +127,7 @@ impl Shared {
         let asking: BoxFuture<'_, _> = Box::pin(self.registry_and_peer(op, READ, timeout));
         match asking.await? {
             (registry_reply::Result::Map(map), peer) => {
-                self.keep_way_in(&map, peer);
+                self.reuse_single_port_connection(&map, peer);
                 Ok(map)
             }
             _ => Err(ClientError::protocol("the registry did not answer with a map")),
@@ -140,7 +140,7 @@ pub(crate) fn join(
     options: Options,
     login: Option<Login>,
     file: Option<PathBuf>,
-) -> BoxFuture<'static, Result<Arc<Shared>>> {
+) -> BoxFuture<'static, Result<Arc<ClientShared>>> {
     Box::pin(async move {
         let deadline = Deadline::new(options.timeout);
         let left = || deadline.left().max(Duration::from_millis(1));
@@ -169,17 +169,18 @@ pub(crate) fn find(
     options: Options,
     trust: Option<Trust>,
     login: Option<Login>,
-) -> BoxFuture<'static, Result<Arc<Shared>>> {
+) -> BoxFuture<'static, Result<Arc<ClientShared>>> {
     Box::pin(async move {
         if options.shuckle.is_empty() {
             return Err(ClientError::Invalid("no registry address was given".to_owned()));
         }
         // The cluster id is not known yet. Only `Hello` may be sent without it.
-        let nobody = Arc::new(Shared::new(options.clone(), ClusterId([0; 16]), trust.clone(), None));
-        let hello = match nobody.registry(registry_request::Op::Hello(pb::Hello {}), options.timeout).await? {
-            registry_reply::Result::Hello(hello) => hello,
-            _ => return Err(ClientError::protocol("the registry did not name its cluster")),
-        };
+        let anonymous = Arc::new(ClientShared::new(options.clone(), ClusterId([0; 16]), trust.clone(), None));
+        let hello =
+            match anonymous.registry(registry_request::Op::Hello(pb::Hello {}), options.timeout).await? {
+                registry_reply::Result::Hello(hello) => hello,
+                _ => return Err(ClientError::protocol("the registry did not name its cluster")),
+            };
         if hello.version != PROTOCOL_VERSION {
             let versions =
                 format!("the registry speaks version {}, this client {PROTOCOL_VERSION}", hello.version);
@@ -190,7 +191,7 @@ pub(crate) fn find(
         if let Some(trust) = &trust {
             trust.learn_level(hello.level);
         }
-        let shared = Arc::new(Shared::new(options, cluster, trust, login.map(Source::Login)));
+        let shared = Arc::new(ClientShared::new(options, cluster, trust, login.map(PassSource::Login)));
         shared.learn_access(hello.access.as_ref());
         Ok(shared)
     })

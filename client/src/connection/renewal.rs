@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::connection::login::Login;
-use crate::connection::shared::Shared;
+use crate::connection::shared::ClientShared;
 use crate::error::{Refusal, Result};
 use crate::internal::Internal;
 
@@ -21,7 +21,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The state of a login that may be renewed.
 #[derive(Debug, Default)]
-pub(crate) struct Renewal {
+pub(crate) struct LoginRenewal {
     /// The file that is checked for a renewed login.
     pub file: OnceLock<PathBuf>,
     /// The renewed login, if one has replaced the login that the client connected with.
@@ -48,7 +48,7 @@ impl Login {
     }
 }
 
-impl Shared {
+impl ClientShared {
     /// Makes the client read `file` whenever the cluster rejects its login. Only the first call counts.
     pub fn renew_login_from(&self, file: PathBuf) {
         if let Some(passes) = &self.passes {

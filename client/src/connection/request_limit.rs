@@ -16,7 +16,7 @@ impl RequestLimit {
         self.0.get_or_init(|| Semaphore::new(most.get().into()));
     }
 
-    pub async fn turn(&self) -> Option<SemaphorePermit<'_>> {
+    pub async fn acquire(&self) -> Option<SemaphorePermit<'_>> {
         self.0.get()?.acquire().await.ok()
     }
 }

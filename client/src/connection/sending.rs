@@ -6,17 +6,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use eggs_client_core::laggards::{Call, Laggards};
+use eggs_client_core::laggards::{CompletedCall, SlowHostDetector};
 use eggs_client_core::layout::Layout;
-use eggs_client_core::pace::{Transfer, Wait};
-use eggs_client_core::slow_host::{SLOW_FOR, SLOW_FOR_SHORT_BLOCKS, SlowHost, is_long};
+use eggs_client_core::pace::{TransferProgress, Wait};
+use eggs_client_core::slow_host::{AvoidedHost, SLOW_FOR, SLOW_FOR_SHORT_BLOCKS, is_long};
 use eggs_client_core::write::WriteBlock;
 use eggs_proto::limits::BUSY_DISKS_MAX;
 use eggs_proto::{BlockId, BlockServiceId};
 use eggs_wire::Channel;
 
 use crate::connection::map::Map;
-use crate::connection::shared::Shared;
+use crate::connection::shared::ClientShared;
 
 /// Approximate number of bytes per block that a connection has accepted but not yet sent.
 const BUFFERED_BYTES: u64 = 2 << 20;
@@ -24,23 +24,23 @@ const BUFFERED_BYTES: u64 = 2 << 20;
 const MOVING_BYTES_MIN: u64 = 64 << 10;
 
 #[derive(Debug, Default)]
-pub(crate) struct Sending {
+pub(crate) struct OutgoingBlocks {
     /// The blocks being sent, each with its block service and the number of bytes that its connection has
     /// accepted.
     blocks: BTreeMap<BlockId, (BlockServiceId, Arc<AtomicUsize>)>,
     /// Straggler detection for each storage class.
-    laggards: BTreeMap<u32, Laggards>,
-    slow: SlowHost,
+    stragglers: BTreeMap<u32, SlowHostDetector>,
+    slow: AvoidedHost,
 }
 
 /// A guard that counts a block as being sent until the guard is dropped.
-pub(crate) struct Sent<'a> {
-    shared: &'a Shared,
+pub(crate) struct SendGuard<'a> {
+    shared: &'a ClientShared,
     block: BlockId,
     pub bytes: Arc<AtomicUsize>,
 }
 
-impl Sent<'_> {
+impl SendGuard<'_> {
     /// Waits for `call` as long as the block makes progress at least once per `patience`, or a saturated link
     /// explains the lack of progress. Returns `None` if the transfer stalls.
     pub async fn while_moving<T>(
@@ -73,17 +73,17 @@ impl Sent<'_> {
     }
 }
 
-impl Drop for Sent<'_> {
+impl Drop for SendGuard<'_> {
     fn drop(&mut self) {
         self.shared.sending.lock().blocks.remove(&self.block);
     }
 }
 
-impl Shared {
-    pub fn begin_sending(&self, block: &WriteBlock) -> Sent<'_> {
+impl ClientShared {
+    pub fn begin_sending(&self, block: &WriteBlock) -> SendGuard<'_> {
         let bytes = Arc::default();
         self.sending.lock().blocks.insert(block.block, (block.service, Arc::clone(&bytes)));
-        Sent { shared: self, block: block.block, bytes }
+        SendGuard { shared: self, block: block.block, bytes }
     }
 
     /// Returns the disks that blocks are being sent to, for `NewBlocks.busy` of a new span.
@@ -95,7 +95,7 @@ impl Shared {
     /// The disks that a new span should avoid because their host is slow.
     pub fn slow_disks(&self, layout: Layout) -> Vec<u64> {
         let disks = self.sending.lock().slow.avoided_disks(self.elapsed()).to_vec();
-        let can_leave = || self.map_at_hand().writable.can_spare_host(layout) || self.may_narrow(layout);
+        let can_leave = || self.cached_map().writable.can_spare_host(layout) || self.may_narrow(layout);
         if !disks.is_empty() && can_leave() { disks } else { Vec::new() }
     }
 
@@ -107,13 +107,13 @@ impl Shared {
     /// Returns whether a span may use a narrower layout to avoid a slow host. While another host is
     /// unresponsive, the slow host is needed.
     pub fn may_narrow(&self, layout: Layout) -> bool {
-        self.map_at_hand().writable.may_narrow(layout) && self.silent_disks().is_empty()
+        self.cached_map().writable.may_narrow(layout) && self.silent_disks().is_empty()
     }
 
     /// Makes new blocks avoid the host of a disk. Returns false if the layout needs that host, or if another
     /// host is already marked as slow.
     pub fn note_slow(&self, disk: BlockServiceId, layout: Layout) -> bool {
-        let map = self.map_at_hand();
+        let map = self.cached_map();
         let slow = self.slow_disks(layout);
         let is_only = slow.is_empty() || slow.contains(&disk.0);
         let can_leave = is_only && is_long(layout) && map.writable.can_spare_host(layout);
@@ -124,21 +124,21 @@ impl Shared {
 
     /// Records that a call writing short blocks to these disks of one host has completed or timed out. The
     /// call's times are measured with [`ClientShared::elapsed`].
-    pub fn short_write_ended(&self, disks: &[BlockServiceId], call: Call) {
-        let map = self.map_at_hand();
+    pub fn short_write_ended(&self, disks: &[BlockServiceId], call: CompletedCall) {
+        let map = self.cached_map();
         let Some(&disk) = disks.first().filter(|&&disk| !map.is_bucket(disk)) else { return };
         let Some((peer, class)) = map.service(disk).zip(map.storage_class(disk)) else { return };
         if disks.iter().any(|&other| map.storage_class(other) != Some(class)) {
             return;
         }
-        let is_slow = self.sending.lock().laggards.entry(class).or_default().record(&peer.address, call);
+        let is_slow = self.sending.lock().stragglers.entry(class).or_default().record(&peer.address, call);
         if is_slow && let Some(disks) = disks_of_host(&map, disk) {
             self.avoid(disks, SLOW_FOR_SHORT_BLOCKS);
         }
     }
 
     fn avoid(&self, disks: Vec<u64>, time: Duration) {
-        self.sending.lock().slow = SlowHost::new(disks, self.elapsed() + time);
+        self.sending.lock().slow = AvoidedHost::new(disks, self.elapsed() + time);
     }
 }
 
@@ -149,30 +149,30 @@ fn disks_of_host(map: &Map, one: BlockServiceId) -> Option<Vec<u64>> {
 
 /// Compares the progress of one span's blocks while they are being sent.
 pub(crate) struct Race<'a> {
-    shared: &'a Shared,
+    shared: &'a ClientShared,
     map: Arc<Map>,
     layout: Layout,
-    runners: BTreeMap<BlockId, Runner>,
+    runners: BTreeMap<BlockId, BlockInRace>,
     loser: Option<Vec<u64>>,
 }
 
-struct Runner {
+struct BlockInRace {
     disk: BlockServiceId,
     began: Instant,
     host_bytes_before: u64,
-    result: Option<Transfer>,
+    result: Option<TransferProgress>,
 }
 
 impl Race<'_> {
-    pub fn new(shared: &Shared, layout: Layout) -> Race<'_> {
-        Race { shared, map: shared.map_at_hand(), layout, runners: BTreeMap::new(), loser: None }
+    pub fn new(shared: &ClientShared, layout: Layout) -> Race<'_> {
+        Race { shared, map: shared.cached_map(), layout, runners: BTreeMap::new(), loser: None }
     }
 
     pub fn begin(&mut self, block: &WriteBlock) {
         if block.attempt == 1 && is_long(self.layout) && self.layout.fitting().is_some() {
             let host_bytes_before = self.host_bytes(block.service);
             let runner =
-                Runner { disk: block.service, began: Instant::now(), host_bytes_before, result: None };
+                BlockInRace { disk: block.service, began: Instant::now(), host_bytes_before, result: None };
             self.runners.insert(block.block, runner);
         }
     }
@@ -180,7 +180,7 @@ impl Race<'_> {
     pub fn end(&mut self, block: BlockId) {
         if let Some(runner) = self.runners.remove(&block) {
             let result = Some(self.transfer(block, &runner));
-            self.runners.insert(block, Runner { result, ..runner });
+            self.runners.insert(block, BlockInRace { result, ..runner });
         }
     }
 
@@ -230,7 +230,7 @@ impl Race<'_> {
         self.runners.values().filter(|runner| host(runner.disk) == host(disk)).count().max(1) as u64
     }
 
-    fn transfer(&self, block: BlockId, runner: &Runner) -> Transfer {
+    fn transfer(&self, block: BlockId, runner: &BlockInRace) -> TransferProgress {
         let length = u64::from(self.layout.block_size());
         let host_bytes = self.host_bytes(runner.disk) - runner.host_bytes_before;
         let taken =
@@ -239,6 +239,6 @@ impl Race<'_> {
         // In-process calls do not go through a connection.
         let done =
             taken.map_or(length, |taken| if host_bytes == 0 { taken as u64 } else { sent.min(taken as u64) });
-        runner.result.unwrap_or(Transfer { length, done, took: runner.began.elapsed(), host_bytes })
+        runner.result.unwrap_or(TransferProgress { length, done, took: runner.began.elapsed(), host_bytes })
     }
 }

@@ -15,7 +15,7 @@ use eggs_client_core::silence::Silences;
 use eggs_proto::limits::PROTOCOL_VERSION;
 use eggs_proto::time::ClientClock;
 use eggs_proto::{BlockServiceId, ClusterId, InodeId, Time, pb};
-use eggs_wire::{Asker, Patience, Trust, entropy};
+use eggs_wire::{AdaptiveHedging, Asker, Trust, entropy};
 use eggs_wire_core::ask::Link as _;
 use eggs_wire_core::lanes::Lanes;
 use eggs_wire_core::leaders::Leaders;
@@ -25,16 +25,16 @@ use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 use crate::cache::Partition;
 use crate::connection::ask::Slowed;
-use crate::connection::caches::Caches;
-use crate::connection::holding::Holding;
+use crate::connection::caches::PeerCaches;
+use crate::connection::holding::HoldsDriver;
 use crate::connection::map::Map;
 use crate::connection::offline::Offline;
-use crate::connection::passes::{Passes, Source};
-use crate::connection::peer::{Peer, Runtimes, connect};
+use crate::connection::passes::{PassSource, PassState};
+use crate::connection::peer::{DaemonConnections, Runtimes, connect};
 use crate::connection::placement_cache::PlacementCache;
 use crate::connection::request_limit::RequestLimit;
-use crate::connection::sending::Sending;
-use crate::connection::shared_holds::Sharing;
+use crate::connection::sending::OutgoingBlocks;
+use crate::connection::shared_holds::SharedHoldsDriver;
 use crate::connection::tickets::TicketCache;
 use crate::error::Result;
 use crate::metrics::Counters;
@@ -57,7 +57,7 @@ const REPORTED_MAX: usize = 4096;
 const AWAITS_MAX: usize = 1024;
 
 #[derive(Debug)]
-pub(crate) struct Shared {
+pub(crate) struct ClientShared {
     pub options: Options,
     pub cluster: ClusterId,
     cluster_bytes: Bytes,
@@ -67,20 +67,20 @@ pub(crate) struct Shared {
     /// Whether the cluster has reported that it is closed.
     pub is_closed: AtomicBool,
     /// The pass (access token) state, if the client uses a login or an access key.
-    pub passes: Option<Passes>,
-    peers: Mutex<BTreeMap<String, Peer>>,
+    pub passes: Option<PassState>,
+    peers: Mutex<BTreeMap<String, DaemonConnections>>,
     map: RwLock<Arc<Map>>,
     /// The replicas of all groups, and the client's monotonic clock.
     pub asker: Asker,
     /// The latest routes received from shuckle. The task that renews them holds the lock.
     pub routes: tokio::sync::Mutex<pb::ClusterMapReply>,
-    pub lanes: Mutex<Lanes>,
+    pub session_slots: Mutex<Lanes>,
     pub slowed: Arc<Slowed>,
     /// Reply times of shards.
-    pub shard_patience: Patience,
+    pub shard_patience: AdaptiveHedging,
     /// Reply times of the coordinator and the registry. Their requests can be long, which must not delay the
     /// failover of a shard.
-    pub other_patience: Patience,
+    pub other_patience: AdaptiveHedging,
     pub awaits: tokio::sync::Semaphore,
     pub tickets: TicketCache,
     /// Cached areas of the directories into which files have borrowed contents, with the time when they were
@@ -96,7 +96,7 @@ pub(crate) struct Shared {
     pub latencies: Mutex<Latencies>,
     /// Tracks which block service hosts are unresponsive, by address.
     pub silences: Mutex<Silences<Arc<str>>>,
-    pub sending: Mutex<Sending>,
+    pub sending: Mutex<OutgoingBlocks>,
     pub read_limit: RequestLimit,
     pub write_limit: RequestLimit,
     /// Whether this client's requests are maintenance traffic, as in [`pb::RequestHeader`].
@@ -118,11 +118,11 @@ pub(crate) struct Shared {
     pub counting: tokio::sync::Mutex<()>,
     pub runtimes: OnceLock<Runtimes>,
     /// Set if this client holds directories, with the task that keeps them.
-    pub holding: OnceLock<(Arc<Holding>, AbortOnDropHandle<()>)>,
+    pub holding: OnceLock<(Arc<HoldsDriver>, AbortOnDropHandle<()>)>,
     /// Set if this client uses shared holds, with the task that maintains them.
-    pub sharing: OnceLock<(Arc<Sharing>, AbortOnDropHandle<()>)>,
+    pub sharing: OnceLock<(Arc<SharedHoldsDriver>, AbortOnDropHandle<()>)>,
     pub partition: OnceLock<Partition>,
-    pub caches: Caches,
+    pub caches: PeerCaches,
     pub offline: OnceLock<Offline>,
 }
 
@@ -143,12 +143,17 @@ pub(crate) fn wall() -> Time {
     Time(u64::try_from(since.as_nanos()).unwrap_or(u64::MAX))
 }
 
-impl Shared {
-    pub fn new(options: Options, cluster: ClusterId, trust: Option<Trust>, source: Option<Source>) -> Shared {
+impl ClientShared {
+    pub fn new(
+        options: Options,
+        cluster: ClusterId,
+        trust: Option<Trust>,
+        source: Option<PassSource>,
+    ) -> ClientShared {
         let leaders = Leaders::new(&options.shuckle, entropy() as usize);
-        Shared {
-            shard_patience: Patience::new(options.another_after),
-            other_patience: Patience::new(options.another_after),
+        ClientShared {
+            shard_patience: AdaptiveHedging::new(options.another_after),
+            other_patience: AdaptiveHedging::new(options.another_after),
             options,
             cluster,
             // The cluster id is empty in `Hello`, before the cluster is known.
@@ -157,12 +162,12 @@ impl Shared {
             clock: Mutex::default(),
             trust,
             is_closed: AtomicBool::new(false),
-            passes: source.map(Passes::new),
+            passes: source.map(PassState::new),
             peers: Mutex::default(),
             map: RwLock::new(Arc::new(Map::new(&pb::ClusterMapReply::default(), |_| None))),
             asker: Asker::new(leaders),
             routes: tokio::sync::Mutex::default(),
-            lanes: Mutex::default(),
+            session_slots: Mutex::default(),
             slowed: Arc::default(),
             awaits: tokio::sync::Semaphore::new(AWAITS_MAX),
             turn: AtomicUsize::new(entropy() as usize % 1024),
@@ -191,7 +196,7 @@ impl Shared {
             holding: OnceLock::new(),
             sharing: OnceLock::new(),
             partition: OnceLock::new(),
-            caches: Caches::default(),
+            caches: PeerCaches::default(),
             offline: OnceLock::new(),
         }
     }
@@ -214,14 +219,14 @@ impl Shared {
     }
 
     /// The latest time that a server has sent.
-    pub fn heard(&self) -> Time {
+    pub fn latest_server_time(&self) -> Time {
         self.clock.lock().heard()
     }
 
     pub fn header(&self) -> pb::RequestHeader {
         pb::RequestHeader {
             version: PROTOCOL_VERSION,
-            time: self.heard().0,
+            time: self.latest_server_time().0,
             cluster_id: self.cluster_bytes.clone(),
             is_upkeep: self.is_upkeep.load(Ordering::Relaxed),
             ..pb::RequestHeader::default()
@@ -269,7 +274,7 @@ impl Shared {
         services.iter().all(|service| given_up.get(service).is_some_and(|at| at.elapsed() < GIVEN_UP_FOR))
     }
 
-    pub fn peer(&self, address: &str) -> Result<Peer> {
+    pub fn peer(&self, address: &str) -> Result<DaemonConnections> {
         let mut peers = self.peers.lock();
         if let Some(peer) = peers.get(address) {
             return Ok(peer.clone());
@@ -290,15 +295,16 @@ impl Shared {
     pub fn connect_again(&self) {
         for peer in self.peers.lock().values_mut() {
             if let Ok(moved) = connect(self, &peer.dialed, self.trust.as_ref()) {
-                let Peer { address, bulk, transfers, block_fetches, fetch_queue, .. } = peer.clone();
-                *peer = Peer { address, bulk, transfers, block_fetches, fetch_queue, ..moved };
+                let DaemonConnections { address, bulk, transfers, block_fetches, fetch_queue, .. } =
+                    peer.clone();
+                *peer = DaemonConnections { address, bulk, transfers, block_fetches, fetch_queue, ..moved };
             }
         }
     }
 
     /// If the whole cluster has a single port, as with `eggsctl up`, uses the connection that returned the
     /// map for that port. The address in the map may be unreachable from here if the port is forwarded.
-    pub fn keep_way_in(&self, map: &pb::ClusterMapReply, answered: Peer) {
+    pub fn reuse_single_port_connection(&self, map: &pb::ClusterMapReply, answered: DaemonConnections) {
         // While a larger cluster is starting, its map may also list a single port, but come from a different
         // port.
         let registry = map.stores.iter().find(|store| {
@@ -307,7 +313,7 @@ impl Shared {
         if let Some(port) = registry.map(|store| store.address.as_str())
             && addresses(map).all(|address| address.is_empty() || address == port)
         {
-            self.peers.lock().insert(port.to_owned(), Peer { address: port.into(), ..answered });
+            self.peers.lock().insert(port.to_owned(), DaemonConnections { address: port.into(), ..answered });
         }
     }
 
@@ -322,13 +328,13 @@ impl Shared {
     }
 
     /// Returns the cached map, however old it is.
-    pub fn map_at_hand(&self) -> Arc<Map> {
+    pub fn cached_map(&self) -> Arc<Map> {
         self.map.read().clone()
     }
 
     /// Returns the cached map, and renews it in the background if it is older than `MAP_AGE_MAX`.
     pub fn map(self: &Arc<Self>) -> Arc<Map> {
-        let map = self.map_at_hand();
+        let map = self.cached_map();
         if map.fetched.elapsed() > MAP_AGE_MAX {
             self.renew_soon(map.fetched);
         }
@@ -366,7 +372,7 @@ impl Shared {
         self.renew_routes(&mut routes, RENEW_TIMEOUT).await.inspect_err(|_| {
             // Mark the map as fresh, so that the tasks queued behind this one do not each retry an offline
             // shuckle.
-            let mut map = Map::clone(&self.map_at_hand());
+            let mut map = Map::clone(&self.cached_map());
             map.fetched = Instant::now();
             *self.map.write() = Arc::new(map);
         })
@@ -425,7 +431,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn connections_go_with_the_map_and_requests_in_flight_are_answered() {
+    async fn new_map_drops_stale_connections_but_not_requests_in_flight() {
         let shard = Arc::new(FakeShard::default());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
@@ -435,7 +441,7 @@ mod tests {
             server.serve_with_incoming(TcpListenerStream::new(listener)).await.unwrap();
         }));
 
-        let shared = Shared::new(Options::new("registry:1"), ClusterId([1; 16]), None, None);
+        let shared = ClientShared::new(Options::new("registry:1"), ClusterId([1; 16]), None, None);
         let map = |shard: &str, disk: &str| pb::ClusterMapReply {
             stores: vec![pb::StoreInfo { address: shard.to_owned(), ..Default::default() }],
             block_services: vec![pb::BlockServiceInfo {

@@ -5,7 +5,7 @@ use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use eggs_client_core::shared_holds::{Job, SharedHolds, Writing, covers};
+use eggs_client_core::shared_holds::{InFlightWrite, Job, SharedHoldCache, covers};
 use eggs_proto::lease::{HOLDER_BYTES_MAX, READER_TRUST};
 use eggs_proto::pb::{shard_reply, shard_request};
 use eggs_proto::{InodeId, ServiceError, ShardError, ShardId, pb};
@@ -23,15 +23,15 @@ use crate::Client;
 use crate::connection::ask::Deadline;
 use crate::connection::call::{READ, WithGrant};
 use crate::connection::lease::boot_time;
-use crate::connection::shared::Shared;
+use crate::connection::shared::ClientShared;
 use crate::error::Result;
 
 /// How long an exiting program waits for its leases to be released. The leases also expire on their own.
 const END_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
-pub(crate) struct Sharing {
-    holds: Mutex<SharedHolds>,
+pub(crate) struct SharedHoldsDriver {
+    holds: Mutex<SharedHoldCache>,
     /// Wakes the background task.
     work: Notify,
     /// Notified when a job has finished.
@@ -51,8 +51,8 @@ impl Client {
     pub fn share_directories(&self, holder: &str) {
         self.shared.sharing.get_or_init(|| {
             let holder = holder[..holder.floor_char_boundary(HOLDER_BYTES_MAX)].to_owned();
-            let holds = Mutex::new(SharedHolds::new(holder, entropy()).with_memory_scale(memory::scaled));
-            let sharing = Arc::new(Sharing { holds, work: Notify::new(), progress: Notify::new() });
+            let holds = Mutex::new(SharedHoldCache::new(holder, entropy()).with_memory_scale(memory::scaled));
+            let sharing = Arc::new(SharedHoldsDriver { holds, work: Notify::new(), progress: Notify::new() });
             let running = run(Arc::clone(&sharing), Arc::downgrade(&self.shared));
             let runtime = self
                 .shared
@@ -67,7 +67,7 @@ impl Client {
     /// this client. Returns within a second.
     pub async fn end_shared_holds(&self) {
         let Some(sharing) = self.shared.sharing() else { return };
-        sharing.with(SharedHolds::end);
+        sharing.with(SharedHoldCache::end);
         let ended = async {
             loop {
                 let progress = sharing.progress.notified();
@@ -87,10 +87,10 @@ impl Client {
     }
 }
 
-impl Sharing {
+impl SharedHoldsDriver {
     /// Runs `call` on the `SharedHoldCache` state machine, and wakes the background task if there are new
     /// jobs.
-    fn with<T>(&self, call: impl FnOnce(&mut SharedHolds) -> T) -> T {
+    fn with<T>(&self, call: impl FnOnce(&mut SharedHoldCache) -> T) -> T {
         let mut holds = self.holds.lock();
         let result = call(&mut holds);
         if holds.has_new_jobs() {
@@ -102,7 +102,7 @@ impl Sharing {
 }
 
 /// A guard that reports the outcome of a write to `SharedHoldCache`, even if the caller is dropped.
-pub(super) struct OwnWrite<'a>(Option<(&'a Sharing, Writing)>);
+pub(super) struct OwnWrite<'a>(Option<(&'a SharedHoldsDriver, InFlightWrite)>);
 
 impl OwnWrite<'_> {
     pub fn end(mut self, results: &[pb::WriteResult]) {
@@ -128,8 +128,8 @@ fn is_partial(reply: &shard_reply::Result) -> bool {
     lacks_attributes || (!InodeId(walk.inode).is_directory() && !walk.all_spans)
 }
 
-impl Shared {
-    fn sharing(&self) -> Option<&Sharing> {
+impl ClientShared {
+    fn sharing(&self) -> Option<&SharedHoldsDriver> {
         self.sharing.get().map(|(sharing, _)| &**sharing)
     }
 
@@ -140,7 +140,7 @@ impl Shared {
         op: shard_request::Op,
         deadline: Deadline,
     ) -> BoxFuture<'_, Result<Result<shard_reply::Result, pb::Error>>> {
-        let Some(sharing) = self.sharing().filter(|_| covers(&op) && self.map_at_hand().has_level_needs)
+        let Some(sharing) = self.sharing().filter(|_| covers(&op) && self.cached_map().has_level_needs)
         else {
             return self.shard_call(shard, op, READ, deadline);
         };
@@ -199,7 +199,7 @@ impl Shared {
     }
 }
 
-async fn run(sharing: Arc<Sharing>, shared: Weak<Shared>) {
+async fn run(sharing: Arc<SharedHoldsDriver>, shared: Weak<ClientShared>) {
     let mut running = FuturesUnordered::new();
     let mut timer = pin!(sleep(Duration::ZERO));
     loop {
@@ -228,7 +228,7 @@ async fn run(sharing: Arc<Sharing>, shared: Weak<Shared>) {
 }
 
 /// Runs a job, and returns it with its reply, or with `None` if the shard did not reply.
-async fn perform(shared: Arc<Shared>, job: Job) -> (Job, Option<WithGrant>) {
+async fn perform(shared: Arc<ClientShared>, job: Job) -> (Job, Option<WithGrant>) {
     if job.gives_up_holds {
         shared.report_uses_early(job.shard).await;
     }

@@ -17,17 +17,17 @@ const RECENT: usize = 1 << 17;
 pub(crate) struct TicketCache {
     is_used: AtomicBool,
     /// Two generations of seals: the recently received or used seals, and the older seals.
-    seals: Mutex<[HashMap<Subject, Seal>; 2]>,
+    seals: Mutex<[HashMap<Subject, TicketSeal>; 2]>,
 }
 
 /// The seal and area of a [`pb::Ticket`].
 #[derive(Debug, Clone, Copy)]
-struct Seal {
+struct TicketSeal {
     seal: u64,
     area: u64,
 }
 
-fn keep(seals: &mut [HashMap<Subject, Seal>; 2], subject: Subject, seal: Seal) {
+fn keep(seals: &mut [HashMap<Subject, TicketSeal>; 2], subject: Subject, seal: TicketSeal) {
     if seals[0].len() == RECENT {
         seals[1] = std::mem::take(&mut seals[0]);
     }
@@ -42,7 +42,7 @@ impl TicketCache {
                 keep(
                     &mut seals,
                     (ticket.kind(), ticket.subject),
-                    Seal { seal: ticket.seal, area: ticket.area },
+                    TicketSeal { seal: ticket.seal, area: ticket.area },
                 );
             }
             self.is_used.store(true, Ordering::Release);

@@ -13,23 +13,23 @@ const CRC_BYTES: usize = 4;
 const AROUND: [char; 8] = ['\'', '"', '`', '‘', '’', '“', '”', '\u{feff}'];
 
 /// A message that can be encoded as a token for pasting.
-pub(crate) trait Token: Message {
+pub(crate) trait PasteableToken: Message {
     const PREFIX: &'static str;
     /// The name of the token type, for error messages.
     const NAME: &'static str;
 }
 
-impl Token for pb::Login {
+impl PasteableToken for pb::Login {
     const PREFIX: &'static str = "eggs-login-";
     const NAME: &'static str = "a login";
 }
 
-impl Token for pb::Invitation {
+impl PasteableToken for pb::Invitation {
     const PREFIX: &'static str = "eggs-invite-";
     const NAME: &'static str = "an invitation";
 }
 
-pub(crate) fn write<M: Token>(message: &M) -> String {
+pub(crate) fn write<M: PasteableToken>(message: &M) -> String {
     let mut bytes = message.encode_to_vec();
     bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
     format!("{}{}", M::PREFIX, encode(&bytes))
@@ -38,7 +38,7 @@ pub(crate) fn write<M: Token>(message: &M) -> String {
 /// Parses the output of [`write`]. Spaces, line breaks and quotes are ignored anywhere, because terminals and
 /// mail programs add them. The same token twice in a row is accepted, because people who cannot see their
 /// input often paste it twice.
-pub(crate) fn read<M: Token>(text: &str) -> Result<M> {
+pub(crate) fn read<M: PasteableToken>(text: &str) -> Result<M> {
     let word: String =
         text.chars().filter(|letter| !letter.is_whitespace() && !AROUND.contains(letter)).collect();
     let name = M::NAME;
@@ -61,7 +61,7 @@ pub(crate) fn read<M: Token>(text: &str) -> Result<M> {
 }
 
 /// Converts a token's field to an array of 32 bytes.
-pub(crate) fn array<M: Token>(bytes: &[u8]) -> Result<[u8; 32]> {
+pub(crate) fn array<M: PasteableToken>(bytes: &[u8]) -> Result<[u8; 32]> {
     let wrong = |_| ClientError::Invalid(format!("this is {} of another version", M::NAME));
     <[u8; 32]>::try_from(bytes).map_err(wrong)
 }
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn digits_are_those_of_rfc_4648() {
+    fn base32_matches_rfc_4648() {
         for (bytes, text) in
             [("", ""), ("f", "my"), ("fo", "mzxq"), ("foo", "mzxw6"), ("foobar", "mzxw6ytboi")]
         {
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn a_word_with_a_changed_letter_or_without_its_end_is_refused() {
+    fn mistyped_or_truncated_token_is_rejected() {
         let word = write(&login());
         assert_eq!(read::<pb::Login>(&word).unwrap(), login());
         for at in 0..word.len() {
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn what_people_paste_has_blanks() {
+    fn pasted_token_may_contain_whitespace_and_quotes() {
         let word = write(&login());
         let (one, two) = word.split_at(70);
         for pasted in [

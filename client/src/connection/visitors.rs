@@ -9,8 +9,8 @@ use futures_util::future::BoxFuture;
 
 use crate::Client;
 use crate::connection::login::Login;
-use crate::connection::passes::Source;
-use crate::connection::shared::Shared;
+use crate::connection::passes::PassSource;
+use crate::connection::shared::ClientShared;
 use crate::error::{ClientError, Result};
 use crate::types::Options;
 
@@ -46,8 +46,8 @@ impl Client {
             let trust =
                 trust.ok_or_else(|| ClientError::Invalid("this needs the cluster secret".to_owned()))?;
             let options = Options { secret: None, ..self.shared.options.clone() };
-            let source = Some(Source::Issuer(issuer));
-            let shared = Arc::new(Shared::new(options, self.cluster_id(), Some(trust), source));
+            let source = Some(PassSource::Issuer(issuer));
+            let shared = Arc::new(ClientShared::new(options, self.cluster_id(), Some(trust), source));
             shared.take_pass(pass);
             shared.renew_routes(&mut *shared.routes.lock().await, shared.options.timeout).await?;
             Ok(Client::new(shared))

@@ -22,8 +22,8 @@ use eggs_wire_core::retry::Backoff;
 use futures_util::{TryStreamExt as _, stream};
 use tracing::debug_span;
 
-use crate::connection::peer::Peer;
-use crate::connection::shared::Shared;
+use crate::connection::peer::DaemonConnections;
+use crate::connection::shared::ClientShared;
 use crate::contents::fetching::Fetching;
 use crate::error::block_error_message;
 use crate::metrics::Kind;
@@ -54,7 +54,7 @@ pub(crate) fn client(channel: Channel) -> BlockServiceClient<Channel> {
     BlockServiceClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX)
 }
 
-impl Shared {
+impl ClientShared {
     /// Returns how long to keep retrying an overloaded block service.
     pub fn busy_patience(self: &Arc<Self>, service: BlockServiceId) -> Duration {
         if self.map().writable(service) { BUSY_MAX } else { self.options.block_timeout }
@@ -64,7 +64,7 @@ impl Shared {
     /// retries its own requests.
     pub fn write_patience(&self, service: BlockServiceId) -> Duration {
         self.options.block_timeout
-            + if self.map_at_hand().is_bucket(service) { BUSY_MAX } else { Duration::ZERO }
+            + if self.cached_map().is_bucket(service) { BUSY_MAX } else { Duration::ZERO }
     }
 
     /// Writes one block, given as pieces that each fit in a message. Returns the write proof, or the reason
@@ -162,7 +162,7 @@ impl Shared {
         };
         let patience = self.write_patience(block.service);
         let reply = match sent.while_moving(call, &channel, patience).await {
-            None => return Err(WriteFailure::Refused(silent(patience))),
+            None => return Err(WriteFailure::Refused(no_answer_message(patience))),
             Some(Err(status)) => return Err(WriteFailure::Transport(reason(&status))),
             Some(Ok(reply)) => reply,
         };
@@ -194,7 +194,7 @@ impl Shared {
             tokio::select! {
                 biased;
                 fetched = self.fetch_range(fetching) => fetched,
-                () = fetching.stalls(patience) => Err(FetchFailure::Unreachable(silent(patience))),
+                () = fetching.stalls(patience) => Err(FetchFailure::Unreachable(no_answer_message(patience))),
             }
         };
         let span = debug_span!("block_fetch", %block, block_service = %service, bytes = length);
@@ -234,7 +234,11 @@ impl Shared {
 
     /// Fetches over a stream of calls (ADR 0048). Returns `None` if no disk replied, in which case the caller
     /// makes an ordinary call.
-    async fn fetch_short(&self, peer: &Peer, fetch: &Fetch) -> Option<Result<Bytes, FetchFailure>> {
+    async fn fetch_short(
+        &self,
+        peer: &DaemonConnections,
+        fetch: &Fetch,
+    ) -> Option<Result<Bytes, FetchFailure>> {
         let &Fetch { service, block, offset, length, .. } = fetch;
         let range = pb::BlockRange { block_service: service.0, block: block.0, offset, length, cell_size: 0 };
         let request =
@@ -321,7 +325,7 @@ impl Shared {
     }
 }
 
-pub(crate) fn silent(patience: Duration) -> String {
+pub(crate) fn no_answer_message(patience: Duration) -> String {
     format!("no answer for {:.1} s", patience.as_secs_f64())
 }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use eggs_client_core::laggards::{Call, End};
+use eggs_client_core::laggards::{CompletedCall, End};
 use eggs_client_core::read::FetchFailure;
 use eggs_proto::limits::MESSAGE_BYTES_MAX;
 use eggs_proto::pb::{self, fetched_range, proven_block};
@@ -20,10 +20,10 @@ use futures_util::{StreamExt, stream};
 use tonic::{Code, Response, Status};
 use tracing::debug_span;
 
-use crate::batches::{Cut, cut_up, in_order};
-use crate::connection::peer::Peer;
-use crate::connection::shared::Shared;
-use crate::contents::blocks::{client, fetch_failure, silent};
+use crate::batches::{BatchLimits, in_order, split_into_batches};
+use crate::connection::peer::DaemonConnections;
+use crate::connection::shared::ClientShared;
+use crate::contents::blocks::{client, fetch_failure, no_answer_message};
 use crate::error::block_error_message;
 use crate::metrics::Kind;
 
@@ -50,9 +50,9 @@ pub enum NotWritten {
     Failed(String),
 }
 
-const BY_BYTES: Cut = Cut { bytes_max: REQUEST_BYTES_MAX, items_max: REQUEST_BLOCKS_MAX };
+const BY_BYTES: BatchLimits = BatchLimits { bytes_max: REQUEST_BYTES_MAX, items_max: REQUEST_BLOCKS_MAX };
 
-impl Shared {
+impl ClientShared {
     /// Writes whole blocks. Returns the proof of each.
     pub fn write_many<'a>(
         self: &'a Arc<Self>,
@@ -60,11 +60,11 @@ impl Shared {
     ) -> BoxFuture<'a, Vec<Result<Bytes, NotWritten>>> {
         Box::pin(async move {
             let about = |block: &pb::WholeBlock| (block.block_service, block.data.len());
-            let write = |peer: Peer, blocks: Vec<pb::WholeBlock>| {
+            let write = |peer: DaemonConnections, blocks: Vec<pb::WholeBlock>| {
                 let service = BlockServiceId(blocks.first().map_or(0, |block| block.block_service));
                 self.unless_silent(service, self.write_to(peer, blocks))
             };
-            let results = self.spread(Kind::BlockWrite, blocks, about, &BY_BYTES, write).await;
+            let results = self.send_batched(Kind::BlockWrite, blocks, about, &BY_BYTES, write).await;
             let proof = |result: pb::ProvenBlock| match &result.result {
                 Some(proven_block::Result::Error(error)) if is_busy(error) => {
                     Err(NotWritten::Busy(block_error_message(error)))
@@ -79,7 +79,7 @@ impl Shared {
     /// separate requests would add to the load.
     async fn write_to(
         self: &Arc<Self>,
-        peer: Peer,
+        peer: DaemonConnections,
         blocks: Vec<pb::WholeBlock>,
     ) -> Result<Vec<pb::ProvenBlock>, String> {
         let started = Instant::now();
@@ -121,7 +121,7 @@ impl Shared {
     /// Sends one batched write to a host. If the host is overloaded, every block gets a busy error.
     pub(super) async fn write_to_once(
         &self,
-        peer: &Peer,
+        peer: &DaemonConnections,
         blocks: Vec<pb::WholeBlock>,
     ) -> Result<Vec<pb::ProvenBlock>, String> {
         let patience =
@@ -147,10 +147,10 @@ impl Shared {
         // A broken connection says nothing about the speed of its host.
         if !matches!(ended, Ok(Err(_))) {
             let end = if ended.is_ok() { End::Answered } else { End::TimedOut };
-            self.short_write_ended(&disks, Call { bytes, began, ended: self.elapsed(), end });
+            self.short_write_ended(&disks, CompletedCall { bytes, began, ended: self.elapsed(), end });
         }
         let reply: pb::WriteBlocksReply = match ended {
-            Err(_) => return Err(silent(patience)),
+            Err(_) => return Err(no_answer_message(patience)),
             Ok(Err(status)) if status.code() == Code::ResourceExhausted => {
                 let code = BlockError::Busy.code();
                 let message = reason(&status);
@@ -175,7 +175,7 @@ impl Shared {
         Box::pin(async move {
             let lengths: Vec<usize> = ranges.iter().map(|range| range.length as usize).collect();
             let about = |range: &pb::BlockRange| (range.block_service, range.length as usize);
-            let fetch = |peer: Peer, ranges: Vec<pb::BlockRange>| async move {
+            let fetch = |peer: DaemonConnections, ranges: Vec<pb::BlockRange>| async move {
                 let service = BlockServiceId(ranges.first().map_or(0, |range| range.block_service));
                 let header = Some(self.header_for(ranges.iter().map(|range| range.block)));
                 let request = pb::FetchBlocksRequest { header, ranges };
@@ -185,7 +185,7 @@ impl Shared {
                 refused(reply.error)?;
                 Ok(reply.results)
             };
-            let results = self.spread(Kind::BlockFetch, ranges, about, &BY_BYTES, fetch).await;
+            let results = self.send_batched(Kind::BlockFetch, ranges, about, &BY_BYTES, fetch).await;
             let data_of = |(result, length): (Result<pb::FetchedRange, String>, usize)| match result
                 .map_err(FetchFailure::Unreachable)?
                 .result
@@ -208,7 +208,7 @@ impl Shared {
     ) -> BoxFuture<'a, Vec<Result<(), FetchFailure>>> {
         Box::pin(async move {
             let about = |block: &pb::ExpectedBlock| (block.block_service, block.size as usize);
-            let check = |peer: Peer, blocks: Vec<pb::ExpectedBlock>| async move {
+            let check = |peer: DaemonConnections, blocks: Vec<pb::ExpectedBlock>| async move {
                 let mut results: Vec<pb::CheckedBlock> = Vec::new();
                 while results.len() < blocks.len() {
                     let rest = blocks[results.len()..].to_vec();
@@ -224,8 +224,8 @@ impl Shared {
                 }
                 Ok(results)
             };
-            let cut = Cut { bytes_max: usize::MAX, items_max: CHECKS_MAX };
-            let results = self.spread(Kind::BlockCheck, blocks, about, &cut, check).await;
+            let cut = BatchLimits { bytes_max: usize::MAX, items_max: CHECKS_MAX };
+            let results = self.send_batched(Kind::BlockCheck, blocks, about, &cut, check).await;
             let verdict =
                 |checked: pb::CheckedBlock| checked.error.as_ref().map(fetch_failure).map_or(Ok(()), Err);
             results.into_iter().map(|result| verdict(result.map_err(FetchFailure::Unreachable)?)).collect()
@@ -239,34 +239,34 @@ impl Shared {
     ) -> BoxFuture<'a, Vec<Result<Bytes, String>>> {
         Box::pin(async move {
             let about = |block: &pb::EraseBlock| (block.block_service, 0);
-            let erase = |peer: Peer, blocks: Vec<pb::EraseBlock>| async move {
+            let erase = |peer: DaemonConnections, blocks: Vec<pb::EraseBlock>| async move {
                 let request = pb::EraseBlocksRequest { header: Some(self.header()), blocks };
                 let mut client = client(peer.bulk.clone());
                 let reply = within(WORK_TIMEOUT, client.erase(request)).await?;
                 refused(reply.error)?;
                 Ok(reply.results)
             };
-            let results = self.spread(Kind::BlockErase, blocks, about, &BY_BYTES, erase).await;
+            let results = self.send_batched(Kind::BlockErase, blocks, about, &BY_BYTES, erase).await;
             results.into_iter().map(|result| result.and_then(proof_of)).collect()
         })
     }
 
     /// Sends each item to the host of its block service, in batches. Returns the results in the order of the
     /// items.
-    async fn spread<I, R, F>(
+    async fn send_batched<I, R, F>(
         self: &Arc<Self>,
         kind: Kind,
         items: Vec<I>,
         about: impl Fn(&I) -> (u64, usize),
-        cut: &Cut,
-        call: impl Fn(Peer, Vec<I>) -> F,
+        cut: &BatchLimits,
+        call: impl Fn(DaemonConnections, Vec<I>) -> F,
     ) -> Vec<Result<R, String>>
     where
         F: Future<Output = Result<Vec<R>, String>>,
     {
         let map = self.map();
         let mut answers = Vec::with_capacity(items.len());
-        let mut hosts = BTreeMap::<Arc<str>, (Peer, Vec<(usize, I)>)>::new();
+        let mut hosts = BTreeMap::<Arc<str>, (DaemonConnections, Vec<(usize, I)>)>::new();
         for (n, item) in items.into_iter().enumerate() {
             match map.service(BlockServiceId(about(&item).0)) {
                 None => answers.push((n, Err("not in the cluster map".to_owned()))),
@@ -279,7 +279,7 @@ impl Shared {
         let requests = hosts.into_values().flat_map(|(peer, mut items)| {
             // Sort by disk, because a request that touches few disks needs few syncs.
             items.sort_by_key(|(_, item)| about(item).0);
-            let requests = cut_up(items, cut, |(_, item)| about(item).1);
+            let requests = split_into_batches(items, cut, |(_, item)| about(item).1);
             requests.into_iter().map(move |items| (peer.clone(), items))
         });
         let asks: Vec<_> = requests
@@ -289,7 +289,7 @@ impl Shared {
                 async move {
                     let limit =
                         if matches!(kind, Kind::BlockWrite) { &self.write_limit } else { &self.read_limit };
-                    let _turn = limit.turn().await;
+                    let _turn = limit.acquire().await;
                     let span =
                         debug_span!("block_batch", ?kind, address = %peer.address, blocks = items.len());
                     (places, self.counters.measure(kind, span, call(peer, items)).await)
@@ -320,7 +320,7 @@ async fn within<R>(
     call: impl Future<Output = Result<Response<R>, Status>>,
 ) -> Result<R, String> {
     match tokio::time::timeout(patience, call).await {
-        Err(_) => Err(silent(patience)),
+        Err(_) => Err(no_answer_message(patience)),
         Ok(Err(status)) => Err(reason(&status)),
         Ok(Ok(reply)) => Ok(reply.into_inner()),
     }

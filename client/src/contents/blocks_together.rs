@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use eggs_client_core::encode::Encoded;
-use eggs_client_core::laggards::{Call, End};
+use eggs_client_core::laggards::{CompletedCall, End};
 use eggs_client_core::slow_host::is_long;
 use eggs_client_core::write::WriteBlock;
 use eggs_proto::pb::proven_block::Result as Proven;
@@ -19,27 +19,27 @@ use tokio::time::{Instant, timeout};
 use tracing::debug_span;
 
 use crate::SMALL_FILE_BYTES_MAX;
-use crate::connection::shared::Shared;
-use crate::contents::blocks::silent;
+use crate::connection::shared::ClientShared;
+use crate::contents::blocks::no_answer_message;
 use crate::contents::blocks_many::REQUEST_BYTES_MAX;
 use crate::contents::reader::join;
 use crate::error::block_error_message;
 use crate::metrics::Kind;
 
 /// Blocks that are sent to one host in a single call.
-pub(crate) enum Parcel {
+pub(crate) enum BlockBatch {
     Alone(WriteBlock),
     Together(Vec<WriteBlock>),
 }
 
 /// A block with its write proof, or the reason why the write failed.
-pub(crate) type Ended = (WriteBlock, Result<Bytes, String>);
+pub(crate) type BlockWriteResult = (WriteBlock, Result<Bytes, String>);
 
-impl Shared {
+impl ClientShared {
     /// Groups a span's blocks into calls. Blocks that had to be placed again are sent on their own, because
     /// that indicates trouble with the disks.
-    pub fn parcels(&self, blocks: impl IntoIterator<Item = WriteBlock>, span: &Encoded) -> Vec<Parcel> {
-        let map = self.map_at_hand();
+    pub fn parcels(&self, blocks: impl IntoIterator<Item = WriteBlock>, span: &Encoded) -> Vec<BlockBatch> {
+        let map = self.cached_map();
         let is_short = u64::from(span.size) <= SMALL_FILE_BYTES_MAX;
         let mut parcels = Vec::new();
         let mut hosts = BTreeMap::<&str, Vec<WriteBlock>>::new();
@@ -50,27 +50,28 @@ impl Shared {
             match together.filter(|together| (together.len() + 1) * block.size as usize <= REQUEST_BYTES_MAX)
             {
                 Some(together) => together.push(block),
-                None => parcels.push(Parcel::Alone(block)),
+                None => parcels.push(BlockBatch::Alone(block)),
             }
         }
-        parcels.extend(hosts.into_values().filter(|blocks| !blocks.is_empty()).map(Parcel::Together));
+        parcels.extend(hosts.into_values().filter(|blocks| !blocks.is_empty()).map(BlockBatch::Together));
         parcels
     }
 
     /// Writes each block of a parcel, with the same retries as [`ClientShared::write_block`]. A slow disk
     /// delays the other blocks for its host, but does not make them fail.
-    pub async fn write_parcel(self: &Arc<Self>, parcel: Parcel, span: &Encoded) -> Vec<Ended> {
+    pub async fn write_parcel(self: &Arc<Self>, parcel: BlockBatch, span: &Encoded) -> Vec<BlockWriteResult> {
         let blocks = match parcel {
-            Parcel::Alone(block) => {
+            BlockBatch::Alone(block) => {
                 let began = self.elapsed();
                 let written = self.write_block(&block, &span.slices(block.index)).await;
                 if written.is_ok() && !is_long(span.layout) {
-                    let call = Call { bytes: block.size, began, ended: self.elapsed(), end: End::Answered };
+                    let call =
+                        CompletedCall { bytes: block.size, began, ended: self.elapsed(), end: End::Answered };
                     self.short_write_ended(&[block.service], call);
                 }
                 return vec![(block, written)];
             }
-            Parcel::Together(blocks) => blocks,
+            BlockBatch::Together(blocks) => blocks,
         };
         let began = Instant::now();
         let answered = self.write_together(&blocks, span).await;
@@ -81,7 +82,7 @@ impl Shared {
             async move {
                 let written = match answer {
                     Some(Proven::Proof(proof)) => Ok(proof),
-                    Some(Proven::Error(error)) if !is_passing(&error) => Err(block_error_message(&error)),
+                    Some(Proven::Error(error)) if !is_transient(&error) => Err(block_error_message(&error)),
                     // The call timed out, so the healthy disks have their blocks by now. A hung disk reports
                     // that it is still busy with its block, and gets no more time. If only the network is
                     // slow, a single block may take as long as it makes progress.
@@ -104,18 +105,18 @@ impl Shared {
         span: &Encoded,
         patience: Duration,
     ) -> Result<Vec<Bytes>, String> {
-        let _turn = self.write_limit.turn().await;
+        let _turn = self.write_limit.acquire().await;
         let mut proofs = vec![Bytes::new(); blocks.len()];
         let calls = self.parcels(blocks, span).into_iter().map(|parcel| async move {
             let blocks = match parcel {
-                Parcel::Alone(block) => vec![block],
-                Parcel::Together(blocks) => blocks,
+                BlockBatch::Alone(block) => vec![block],
+                BlockBatch::Together(blocks) => blocks,
             };
             let answers = self.unless_silent(blocks[0].service, self.write_together(&blocks, span)).await?;
             Ok::<_, String>((blocks, answers))
         });
         let calls = try_join_all(calls.collect::<Vec<_>>());
-        for (blocks, answers) in timeout(patience, calls).await.map_err(|_| silent(patience))?? {
+        for (blocks, answers) in timeout(patience, calls).await.map_err(|_| no_answer_message(patience))?? {
             for (block, answer) in blocks.iter().zip(answers) {
                 proofs[block.index] = match answer.result {
                     Some(Proven::Proof(proof)) => proof,
@@ -156,6 +157,6 @@ impl Shared {
 }
 
 /// Returns whether the error is transient: the disk may accept the block a little later, or on another host.
-fn is_passing(error: &pb::Error) -> bool {
+fn is_transient(error: &pb::Error) -> bool {
     matches!(BlockError::from_code(error.code), Some(BlockError::Busy | BlockError::UnknownBlockService))
 }

@@ -21,10 +21,10 @@ const KEPT_FOR: Duration = Duration::from_secs(3);
 /// for the requested size.
 const EXCESS_SHARE: usize = 8;
 
-static POOL: Mutex<Pool> = Mutex::new(Pool { kept: VecDeque::new(), has_thread: false });
+static POOL: Mutex<BufferPool> = Mutex::new(BufferPool { kept: VecDeque::new(), has_thread: false });
 
 #[derive(Debug, Default)]
-struct Pool {
+struct BufferPool {
     /// The pooled buffers with the times when they were returned, oldest first.
     kept: VecDeque<(Instant, BytesMut)>,
     /// Whether the thread that frees unused buffers is running. The thread only runs while there are buffers,
@@ -65,7 +65,7 @@ fn free_unused() {
     }
 }
 
-impl Pool {
+impl BufferPool {
     fn take(&mut self, bytes: usize) -> Option<BytesMut> {
         let fitting = bytes..=bytes + bytes / EXCESS_SHARE;
         if let Some(at) = self.kept.iter().rposition(|(_, buffer)| fitting.contains(&buffer.capacity())) {
@@ -106,7 +106,7 @@ mod tests {
 
     #[test]
     fn the_pool_is_bounded_and_hands_out_each_buffer_once() {
-        let mut pool = Pool::default();
+        let mut pool = BufferPool::default();
         let now = Instant::now();
         for _ in 0..10 {
             pool.keep(BytesMut::with_capacity(64 * MIB), now);
@@ -121,8 +121,8 @@ mod tests {
     }
 
     #[test]
-    fn buffers_that_are_not_taken_are_freed() {
-        let mut pool = Pool::default();
+    fn unused_buffers_expire() {
+        let mut pool = BufferPool::default();
         let now = Instant::now();
         pool.keep(BytesMut::with_capacity(MIB), now);
         pool.keep(BytesMut::with_capacity(2 * MIB), now + KEPT_FOR / 2);

@@ -14,7 +14,7 @@ use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use tokio::sync::Notify;
 
-use crate::cache::{Cache, Lookup, Partition};
+use crate::cache::{Cache, CacheLookup, Partition};
 use crate::contents::reader::join;
 use crate::contents::resolver::EXTENTS_MAX;
 use crate::contents::span_reader::SpanReader;
@@ -68,8 +68,8 @@ impl Client {
             let cells = Cells::of(&span, range.clone()).filter(|_| partition.may_have(span.storage_class))?;
             tokio::select! {
                 biased;
-                looked = partition.look(cells, range, span.storage_class, || is_late.notify_one()) => {
-                    let Lookup::Hit(bytes) = looked else { return None };
+                looked = partition.lookup(cells, range, span.storage_class, || is_late.notify_one()) => {
+                    let CacheLookup::Hit(bytes) = looked else { return None };
                     pieces.push(bytes);
                 }
                 () = is_late.notified() => return None,
@@ -122,7 +122,7 @@ impl SpanReader {
         let is_late = Notify::new();
         let file = cells.file();
         let within = cells.within(&range);
-        let mut looking = pin!(partition.look(cells, range.clone(), class, || is_late.notify_one()));
+        let mut looking = pin!(partition.lookup(cells, range.clone(), class, || is_late.notify_one()));
         let uncached = async {
             is_late.notified().await;
             self.read_through_peers(span, range.clone()).await
@@ -134,18 +134,18 @@ impl SpanReader {
                 Ok(read) => return Ok(read),
                 // The cluster may be offline while the cache is merely busy, so keep waiting for the cache.
                 Err(error) => match tokio::time::timeout(LAST_CHANCE, looking).await {
-                    Ok(hit @ Lookup::Hit(_)) => hit,
+                    Ok(hit @ CacheLookup::Hit(_)) => hit,
                     _ => return Err(error),
                 },
             },
         };
         let bytes = match looked {
-            Lookup::Hit(bytes) => {
+            CacheLookup::Hit(bytes) => {
                 counters.cache_hits.add(1);
                 counters.cache_hit_bytes.add(within.len() as u64);
                 bytes
             }
-            Lookup::Miss => {
+            CacheLookup::Miss => {
                 counters.cache_misses.add(1);
                 let Some(pieces) = self.read_through_peers(span, whole.clone()).await? else {
                     return Ok(None);
@@ -154,7 +154,7 @@ impl SpanReader {
                 partition.offer(file, class, whole.start, bytes.clone());
                 bytes.slice(within)
             }
-            Lookup::Unwanted => return self.read_through_peers(span, range.clone()).await,
+            CacheLookup::Unwanted => return self.read_through_peers(span, range.clone()).await,
         };
         Ok(Some(vec![bytes]))
     }
@@ -182,7 +182,7 @@ impl FileReader {
             let mut freed = 0;
             for (_, span) in self.resolver().spans(0..self.size()).await? {
                 if let Some(cells) = Cells::of(&span, 0..1) {
-                    freed += partition.remove(cells.block).await.map_err(of_cache)?;
+                    freed += partition.remove(cells.block).await.map_err(cache_error)?;
                 }
             }
             Ok(freed)
@@ -191,7 +191,7 @@ impl FileReader {
 
     async fn visit_cache(&self, range: Range<u64>, fills: bool) -> Result<Cached> {
         let partition = self.resolver().reading.client.partition()?;
-        let usage = partition.usage().await.map_err(of_cache)?;
+        let usage = partition.usage().await.map_err(cache_error)?;
         let mut sum = Cached::default();
         let mut at = range.start;
         let end = range.end.min(self.size());
@@ -202,7 +202,7 @@ impl FileReader {
             let steps: Vec<_> =
                 stored.filter(|it| usage.takes(it.span.storage_class)).flat_map(steps).collect();
             let visits = stream::iter(steps).map(|(part, cells)| async move {
-                let is_there = partition.has(cells.clone()).await.map_err(of_cache)?;
+                let is_there = partition.has(cells.clone()).await.map_err(cache_error)?;
                 if fills && !is_there {
                     let reading = SpanReader { file: part.file, ..self.resolver().reading.clone() };
                     // If the blocks have just moved, the span has a different key in the cache.
@@ -210,7 +210,10 @@ impl FileReader {
                     else {
                         return Ok((part.range.len() as u64, false));
                     };
-                    partition.store(cells.file(), cells.range.start, join(bytes)).await.map_err(of_cache)?;
+                    partition
+                        .store(cells.file(), cells.range.start, join(bytes))
+                        .await
+                        .map_err(cache_error)?;
                 }
                 Ok::<_, ClientError>((part.range.len() as u64, fills || is_there))
             });
@@ -236,6 +239,6 @@ fn steps(SpanRange { file, span, range }: &SpanRange) -> Vec<(SpanRange, Cells)>
     steps
 }
 
-fn of_cache(error: io::Error) -> ClientError {
+fn cache_error(error: io::Error) -> ClientError {
     ClientError::Local { what: "the cache".to_owned(), error: Arc::new(error) }
 }

@@ -14,7 +14,7 @@ use eggs_proto::{InodeId, flags, pb};
 use futures_util::future::BoxFuture;
 
 use crate::contents::resolver::BATCH_BYTES;
-use crate::contents::span_reader::{SpanReader, Wanted};
+use crate::contents::span_reader::{SpanReadTarget, SpanReader};
 use crate::error::{ClientError, Result};
 use crate::internal::Internal;
 
@@ -156,7 +156,7 @@ async fn read_through(reading: &SpanReader, span: &Arc<StoredSpan>) -> Result<()
     for start in (0..span.size).step_by(BATCH_BYTES as usize) {
         let range = start..span.size.min(start + BATCH_BYTES as u32);
         // If the span has just moved, the janitor was able to read it.
-        if reading.read(span, Wanted::Bytes(range)).await?.is_none() {
+        if reading.read(span, SpanReadTarget::Bytes(range)).await?.is_none() {
             break;
         }
     }
@@ -170,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn blocks_are_suspect_by_their_reports_and_their_disks() {
+    fn blocks_are_classified_by_reports_and_disk_flags() {
         let disk = |id, flags, reported_blocks| pb::BlockServiceInfo {
             id,
             flags,

@@ -19,30 +19,30 @@ use eggs_proto::limits::CLASS_CLOUD;
 use eggs_proto::pb::{new_span, swap_span, write_op};
 use eggs_proto::{InodeId, Time, pb};
 
-use self::flights::Flight;
 pub(crate) use self::flights::Overlap;
+use self::flights::SpanInFlight;
 use crate::connection::lease::Fence;
-use crate::connection::shared::Shared;
+use crate::connection::shared::ClientShared;
 use crate::contents::buffers;
 use crate::contents::span_writer::eden_reply;
 use crate::contents::unpublished::Unpublished;
 use crate::error::{ClientError, Refusal, Result, if_found};
 use crate::names::by_path::{self, done_at, link_reply, optional};
-use crate::names::more_attributes::More;
+use crate::names::more_attributes::ExtraAttributes;
 use crate::types::Unfinished;
 use crate::types::{Death, MoreAttributes, NewAttributes, Published, Replace};
 use crate::{Client, Directory};
 
 /// A span that has been encoded but not yet placed.
 #[derive(Debug)]
-pub(crate) struct Prepared {
+pub(crate) struct PreparedSpan {
     size: u32,
     crc: u32,
-    body: Form,
+    body: PreparedBody,
 }
 
 #[derive(Debug)]
-enum Form {
+enum PreparedBody {
     Zeros,
     Inline(Bytes),
     Blocks { encoded: Encoded, storage_class: u8 },
@@ -50,55 +50,63 @@ enum Form {
 
 /// Reusable buffers from finished spans. New buffers would have to be zeroed by the kernel, page by page.
 #[derive(Debug, Default)]
-pub(crate) struct Spare {
+pub(crate) struct SpareBuffers {
     pub data: Vec<BytesMut>,
     parity: Vec<BytesMut>,
 }
 
-impl Drop for Spare {
+impl Drop for SpareBuffers {
     fn drop(&mut self) {
         self.data.drain(..).chain(self.parity.drain(..)).for_each(buffers::give_back);
     }
 }
 
-impl Prepared {
+impl PreparedSpan {
     /// Splits and encodes a span according to the policies. This is CPU-intensive, so a long span must not be
     /// encoded on an async thread.
-    pub fn new(span: BytesMut, rules: &Rules, spare: &mut Spare) -> Result<Prepared> {
+    pub fn new(span: BytesMut, rules: &Rules, spare: &mut SpareBuffers) -> Result<PreparedSpan> {
         if is_zero(&span) {
-            let prepared = Prepared::zeros(span.len());
+            let prepared = PreparedSpan::zeros(span.len());
             spare.data.push(span);
             return prepared;
         }
         match rules.storage(span.len() as u32).map_err(ClientError::protocol)? {
             Storage::Inline => {
-                let prepared = Prepared::inline(Bytes::copy_from_slice(&span));
+                let prepared = PreparedSpan::inline(Bytes::copy_from_slice(&span));
                 spare.data.push(span);
                 Ok(prepared)
             }
-            storage @ Storage::Blocks { .. } => Prepared::blocks(span, storage, spare),
+            storage @ Storage::Blocks { .. } => PreparedSpan::blocks(span, storage, spare),
         }
     }
 
-    pub fn zeros(size: usize) -> Result<Prepared> {
+    pub fn zeros(size: usize) -> Result<PreparedSpan> {
         let size = u32::try_from(size).map_err(ClientError::protocol)?;
-        Ok(Prepared { size, crc: Crc::of_zeros(size.into()).value, body: Form::Zeros })
+        Ok(PreparedSpan { size, crc: Crc::of_zeros(size.into()).value, body: PreparedBody::Zeros })
     }
 
-    pub fn inline(bytes: Bytes) -> Prepared {
-        Prepared { size: bytes.len() as u32, crc: crc32fast::hash(&bytes), body: Form::Inline(bytes) }
+    pub fn inline(bytes: Bytes) -> PreparedSpan {
+        PreparedSpan {
+            size: bytes.len() as u32,
+            crc: crc32fast::hash(&bytes),
+            body: PreparedBody::Inline(bytes),
+        }
     }
 
-    pub fn blocks(span: BytesMut, storage: Storage, spare: &mut Spare) -> Result<Prepared> {
+    pub fn blocks(span: BytesMut, storage: Storage, spare: &mut SpareBuffers) -> Result<PreparedSpan> {
         let Storage::Blocks { layout, storage_class } = storage else {
-            return Ok(Prepared::inline(span.freeze()));
+            return Ok(PreparedSpan::inline(span.freeze()));
         };
         if !layout.is_mirrored() {
             let missing = spare.parity.len()..layout.parity();
             spare.parity.extend(missing.filter_map(|_| buffers::take(layout.block_size() as usize)));
         }
         let encoded = encode(span, layout, &mut spare.parity).map_err(ClientError::protocol)?;
-        Ok(Prepared { size: encoded.size, crc: encoded.crc, body: Form::Blocks { encoded, storage_class } })
+        Ok(PreparedSpan {
+            size: encoded.size,
+            crc: encoded.crc,
+            body: PreparedBody::Blocks { encoded, storage_class },
+        })
     }
 
     /// Builds the description of the span that the shard is asked to place at `offset`, and also returns its
@@ -106,20 +114,20 @@ impl Prepared {
     pub fn describe(
         &self,
         offset: u64,
-        shared: &Shared,
+        shared: &ClientShared,
         failed: &BTreeSet<u64>,
         spills: bool,
     ) -> (pb::NewSpan, Option<pb::NewBlocks>) {
         let (body, blocks) = match &self.body {
-            Form::Zeros => (new_span::Body::Zeros(pb::Done {}), None),
-            Form::Inline(bytes) => (new_span::Body::Inline(bytes.clone()), None),
-            Form::Blocks { encoded, storage_class } => {
+            PreparedBody::Zeros => (new_span::Body::Zeros(pb::Done {}), None),
+            PreparedBody::Inline(bytes) => (new_span::Body::Inline(bytes.clone()), None),
+            PreparedBody::Blocks { encoded, storage_class } => {
                 let mut blocks = encoded.new_blocks(*storage_class, Vec::new());
                 // The shard decides whether a fitted span can avoid the unresponsive hosts.
                 let needed = if blocks.fitting.is_some() { 0 } else { blocks.blocks.len() };
                 blocks.avoid = shared.avoided(*storage_class, needed, failed);
                 blocks.busy = shared.busy_disks(encoded.layout);
-                blocks.spills = spills && *storage_class != CLASS_CLOUD && shared.map_at_hand().has_bucket;
+                blocks.spills = spills && *storage_class != CLASS_CLOUD && shared.cached_map().has_bucket;
                 blocks.avoid.extend(shared.slow_disks(encoded.layout));
                 (new_span::Body::Blocks(blocks.clone()), Some(blocks))
             }
@@ -134,7 +142,7 @@ impl Prepared {
     /// Returns the encoded blocks to write, or `None` for a span without blocks.
     pub fn into_encoded(self) -> Option<Encoded> {
         match self.body {
-            Form::Blocks { encoded, .. } => Some(encoded),
+            PreparedBody::Blocks { encoded, .. } => Some(encoded),
             _ => None,
         }
     }
@@ -148,7 +156,7 @@ pub(crate) struct EdenFile {
     /// The file's path, for use in messages.
     what: Arc<str>,
     attributes: NewAttributes,
-    pub more: More,
+    pub more: ExtraAttributes,
     /// Extended attributes that were not yet known when the file was started.
     pub late_xattrs: Vec<pb::ExtendedAttribute>,
     /// For a file with pieces: the file's size and CRC, and the pieces that are sent with the request that
@@ -166,7 +174,7 @@ pub(crate) struct EdenFile {
     spills: bool,
     /// The spans in flight. Declared before `begun`, so that on drop the writes stop before the file is
     /// abandoned.
-    flights: VecDeque<Flight>,
+    flights: VecDeque<SpanInFlight>,
     pub overlap: Overlap,
     /// The certification of the last span. Set from when its blocks are written until a request that carries
     /// it is accepted.
@@ -175,7 +183,7 @@ pub(crate) struct EdenFile {
     may_be_linked: bool,
     /// An attempt to link the file with reserved places that has not been confirmed. Its `LinkEden` may still
     /// have been accepted.
-    attempt: Option<reserved::Attempt>,
+    attempt: Option<reserved::ReservedLinkAttempt>,
     pub fence: Option<Fence>,
     pub new_version: Option<pb::NewVersion>,
     /// The file and its cookie, once it exists on the cluster.
@@ -197,7 +205,7 @@ impl EdenFile {
             directory: directory.inode,
             what,
             attributes,
-            more: More::default(),
+            more: ExtraAttributes::default(),
             late_xattrs: Vec::new(),
             last_pieces: None,
             appends: false,
@@ -322,7 +330,7 @@ impl EdenFile {
 
     /// Rewrites the blocks of the span in progress, because their proofs were lost with the previous writer.
     /// `span` contains the source's current data.
-    pub fn write_again(&mut self, span: Prepared, in_progress: &InProgress) -> Result<()> {
+    pub fn write_again(&mut self, span: PreparedSpan, in_progress: &InProgress) -> Result<()> {
         if span.sum() != in_progress.sum {
             return Err(changed(&self.what));
         }
@@ -335,7 +343,7 @@ impl EdenFile {
 
     /// Waits until the blocks of all spans are written.
     pub async fn settle_last(&mut self) -> Result<()> {
-        if let Some(certify) = self.settle(&mut Spare::default()).await? {
+        if let Some(certify) = self.settle(&mut SpareBuffers::default()).await? {
             self.certify = Some(certify);
         }
         Ok(())
@@ -389,9 +397,9 @@ impl EdenFile {
         };
         let created_at = linked.as_ref().map_or_else(|| self.client.now(), |reply| Time(reply.created_at));
         let replaced = linked.map_or(expected, |reply| reply.replaced);
-        self.has_name(file);
+        self.mark_published(file);
         let afterwards = self.more.afterwards.take();
-        let given = self.client.give_afterwards(file, afterwards).await;
+        let given = self.client.set_deferred_attributes(file, afterwards).await;
         given.map_err(|error| error.on(&self.what))?;
         Ok(Published {
             inode: file,
@@ -420,7 +428,7 @@ impl EdenFile {
         let [linked, unlinked] =
             <[_; 2]>::try_from(results).map_err(|_| ClientError::other_reply("write"))?;
         let (reply, _) = link_reply(linked, &self.what)?;
-        self.has_name(file);
+        self.mark_published(file);
         let died_at = match done_at(unlinked, &self.what) {
             Ok(died_at) => died_at,
             // The link was rejected at first and only succeeded on a retry, so the unlink has to be repeated.
@@ -437,7 +445,7 @@ impl EdenFile {
     }
 
     /// Records that the file is published, and is no longer being written.
-    fn has_name(&mut self, file: InodeId) {
+    fn mark_published(&mut self, file: InodeId) {
         if let Some((.., mut begun)) = self.begun.take() {
             begun.published(file);
         }
@@ -447,7 +455,7 @@ impl EdenFile {
     /// the number of bytes.
     pub async fn replace(mut self, published: InodeId) -> Result<u64> {
         self.begin_if_empty().await?;
-        let certify = self.settle(&mut Spare::default()).await?;
+        let certify = self.settle(&mut SpareBuffers::default()).await?;
         let (eden, cookie, mut begun) = self.begun.take().ok_or_else(without_spans)?;
         let swap = pb::SwapContents { file: published.0, eden: eden.0, cookie, certify };
         let result = self.client.shared.write_one(self.directory, write_op::Op::SwapContents(swap)).await?;
@@ -464,7 +472,7 @@ impl EdenFile {
         offset: u64,
         change: impl FnOnce(pb::AddCopy) -> swap_span::Change,
     ) -> Result<()> {
-        let certify = self.settle(&mut Spare::default()).await?;
+        let certify = self.settle(&mut SpareBuffers::default()).await?;
         let (eden, cookie, mut begun) = self.begun.take().ok_or_else(without_spans)?;
         let change = Some(change(pb::AddCopy { eden: eden.0, cookie, certify }));
         let swap = write_op::Op::SwapSpan(pb::SwapSpan { file: published.0, offset, change });

@@ -49,12 +49,12 @@ impl Client {
     pub async fn explain(&self, path: impl AsRef<[u8]>, offset: u64, length: u64) -> Result<Explanation> {
         let map = self.cluster_map().await?;
         let began = Instant::now();
-        let (file, resolved) = hops::heard(self.open(path)).await;
+        let (file, resolved) = hops::with_hops(self.open(path)).await;
         let file = file?;
         let resolve_took = began.elapsed();
         let end = offset.saturating_add(length).min(file.size());
         let mut resolver = file.resolver().clone();
-        let (found, mapped) = hops::heard(spans_and_steps(&resolver, offset.min(end)..end)).await;
+        let (found, mapped) = hops::with_hops(spans_and_steps(&resolver, offset.min(end)..end)).await;
         let (spans, steps) = found?;
         let listener = Arc::new(Listener::new());
         (resolver.reading.listener, resolver.reading.uses_cache) = (Some(listener.clone()), false);

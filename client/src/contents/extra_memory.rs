@@ -24,6 +24,6 @@ impl crate::internal::Internal<'_> {
     /// Returns how far one reader must fetch ahead to keep the cluster busy, limited by this host's memory
     /// budget.
     pub fn wide_ahead_bytes(self) -> u64 {
-        self.0.shared.map_at_hand().width.ahead_bytes().min(*BYTES)
+        self.0.shared.cached_map().width.ahead_bytes().min(*BYTES)
     }
 }

@@ -5,15 +5,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use eggs_client_core::fetch_queue::Ticket;
-use eggs_client_core::pace::{Transfer, Wait};
+use eggs_client_core::pace::{TransferProgress, Wait};
 use eggs_client_core::read::Fetch;
 use eggs_wire::Traffic;
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 
 use crate::connection::map::Map;
-use crate::connection::peer::Peer;
-use crate::connection::shared::Shared;
+use crate::connection::peer::DaemonConnections;
+use crate::connection::shared::ClientShared;
 
 #[derive(Debug)]
 pub(crate) struct Fetching {
@@ -21,30 +21,30 @@ pub(crate) struct Fetching {
     pub map: Arc<Map>,
     /// While this flag is set, the fetch is cancelled. The fetch restarts when the flag is cleared.
     pub is_paused: watch::Sender<bool>,
-    began: Mark,
-    state: Mutex<State>,
+    began: TrafficSnapshot,
+    state: Mutex<FetchProgress>,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
-struct State {
+struct FetchProgress {
     done: u64,
     /// When the fetch was sent. This field and `last_progress` are `None` while the fetch waits in the queue.
     sent_at: Option<Instant>,
-    last_progress: Option<Mark>,
-    ended: Option<Mark>,
+    last_progress: Option<TrafficSnapshot>,
+    ended: Option<TrafficSnapshot>,
 }
 
 /// The traffic counters of the connection to a host at one instant.
 #[derive(Debug, Clone, Copy)]
-struct Mark {
+struct TrafficSnapshot {
     at: Instant,
     traffic: Traffic,
     asked_bytes: u64,
 }
 
-impl Mark {
-    fn now(peer: Option<&Peer>) -> Mark {
-        Mark {
+impl TrafficSnapshot {
+    fn now(peer: Option<&DaemonConnections>) -> TrafficSnapshot {
+        TrafficSnapshot {
             at: Instant::now(),
             traffic: peer.map(|peer| peer.bulk.traffic()).unwrap_or_default(),
             asked_bytes: peer.map_or(0, |peer| peer.fetch_queue.lock().running_bytes()),
@@ -53,17 +53,17 @@ impl Mark {
 }
 
 /// A guard that removes the fetch from its host's queue on drop.
-pub(crate) struct Turn<'a> {
-    shared: &'a Shared,
+pub(crate) struct FetchQueueGuard<'a> {
+    shared: &'a ClientShared,
     fetching: &'a Fetching,
     ticket: Option<Ticket>,
 }
 
-impl Drop for Turn<'_> {
+impl Drop for FetchQueueGuard<'_> {
     fn drop(&mut self) {
         let peer = self.fetching.peer();
         let mut state = self.fetching.state.lock();
-        state.ended = Some(Mark::now(peer));
+        state.ended = Some(TrafficSnapshot::now(peer));
         if let Some((peer, ticket)) = peer.zip(self.ticket) {
             peer.fetch_queue.lock().remove(ticket, state.done, self.shared.elapsed());
         }
@@ -74,27 +74,27 @@ impl Fetching {
     pub fn new(map: Arc<Map>, fetch: Fetch) -> Fetching {
         Fetching {
             fetch,
-            began: Mark::now(map.service(fetch.service)),
+            began: TrafficSnapshot::now(map.service(fetch.service)),
             map,
             is_paused: watch::Sender::new(false),
             state: Mutex::default(),
         }
     }
 
-    pub fn peer(&self) -> Option<&Peer> {
+    pub fn peer(&self) -> Option<&DaemonConnections> {
         self.map.service(self.fetch.service)
     }
 
     /// Waits until the fetch may be sent. Fetches from a bucket never wait, because a bucket needs many
     /// concurrent requests.
-    pub async fn turn<'a>(&'a self, shared: &'a Shared) -> Turn<'a> {
+    pub async fn turn<'a>(&'a self, shared: &'a ClientShared) -> FetchQueueGuard<'a> {
         let Fetch { service, length, .. } = self.fetch;
         let (waker, woken) = oneshot::channel();
         let peer = self.peer().filter(|_| !self.map.is_bucket(service));
         let ticket = peer.map(|peer| peer.fetch_queue.lock().add(service, length.into(), waker));
-        let turn = Turn { shared, fetching: self, ticket };
+        let turn = FetchQueueGuard { shared, fetching: self, ticket };
         let _dropped = woken.await;
-        *self.state.lock() = State { sent_at: Some(Instant::now()), ..State::default() };
+        *self.state.lock() = FetchProgress { sent_at: Some(Instant::now()), ..FetchProgress::default() };
         self.received(0);
         turn
     }
@@ -106,12 +106,12 @@ impl Fetching {
     pub fn received(&self, bytes: usize) {
         let mut state = self.state.lock();
         state.done += bytes as u64;
-        state.last_progress = Some(Mark::now(self.peer()));
+        state.last_progress = Some(TrafficSnapshot::now(self.peer()));
     }
 
     /// Returns the time from sending the fetch until its end, or until now if it is still running.
     pub fn took(&self) -> Duration {
-        let State { sent_at, ended, .. } = *self.state.lock();
+        let FetchProgress { sent_at, ended, .. } = *self.state.lock();
         sent_at.map_or(Duration::ZERO, |sent_at| ended.map_or_else(Instant::now, |end| end.at) - sent_at)
     }
 
@@ -119,17 +119,17 @@ impl Fetching {
         self.state.lock().ended.is_some()
     }
 
-    pub fn transfer(&self) -> Transfer {
-        let State { done, ended, .. } = *self.state.lock();
-        let end = ended.unwrap_or_else(|| Mark::now(self.peer()));
+    pub fn transfer(&self) -> TransferProgress {
+        let FetchProgress { done, ended, .. } = *self.state.lock();
+        let end = ended.unwrap_or_else(|| TrafficSnapshot::now(self.peer()));
         let host_bytes = end.traffic.received_bytes - self.began.traffic.received_bytes;
-        Transfer { length: self.fetch.length.into(), done, took: end.at - self.began.at, host_bytes }
+        TransferProgress { length: self.fetch.length.into(), done, took: end.at - self.began.at, host_bytes }
     }
 
     /// Describes the wait since the fetch last made progress. Returns `None` while the fetch is in the queue.
     pub fn wait(&self) -> Option<Wait> {
         let since = self.state.lock().last_progress?;
-        let now = Mark::now(self.peer());
+        let now = TrafficSnapshot::now(self.peer());
         Some(Wait {
             lasts: now.at - since.at,
             host_bytes: now.traffic.received_bytes - since.traffic.received_bytes,

@@ -18,15 +18,15 @@ use futures_util::future::{BoxFuture, try_join_all};
 use futures_util::{StreamExt as _, stream};
 use tokio::time::{sleep, timeout};
 
-use crate::connection::caches::{Group, PeerSettings};
-use crate::connection::shared::Shared;
+use crate::connection::caches::{PeerCacheGroup, PeerSettings};
+use crate::connection::shared::ClientShared;
 use crate::contents::reader::join;
-use crate::contents::span_reader::{SpanReader, Wanted};
+use crate::contents::span_reader::{SpanReadTarget, SpanReader};
 use crate::error::Result;
 use crate::{Client, FileReader};
 
 /// Number of a file's pieces that are checked or warmed concurrently.
-const LOOKS_IN_FLIGHT: usize = 8;
+const LOOKUPS_IN_FLIGHT: usize = 8;
 
 /// A cache that a host serves to its peers.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -72,26 +72,31 @@ impl Client {
 
 /// A guard that counts bytes as in flight from a source.
 struct InFlight<'a> {
-    shared: &'a Shared,
+    shared: &'a ClientShared,
     source: Source,
     bytes: u64,
-    has_come: bool,
+    has_arrived: bool,
 }
 
 impl InFlight<'_> {
-    fn begin(shared: &Shared, source: Source, bytes: u64) -> InFlight<'_> {
+    fn begin(shared: &ClientShared, source: Source, bytes: u64) -> InFlight<'_> {
         shared.caches.sources.lock().begin(source, bytes, shared.elapsed());
-        InFlight { shared, source, bytes, has_come: false }
+        InFlight { shared, source, bytes, has_arrived: false }
     }
 
-    fn end(mut self, has_come: bool) {
-        self.has_come = has_come;
+    fn end(mut self, has_arrived: bool) {
+        self.has_arrived = has_arrived;
     }
 }
 
 impl Drop for InFlight<'_> {
     fn drop(&mut self) {
-        self.shared.caches.sources.lock().end(self.source, self.bytes, self.has_come, self.shared.elapsed());
+        self.shared.caches.sources.lock().end(
+            self.source,
+            self.bytes,
+            self.has_arrived,
+            self.shared.elapsed(),
+        );
     }
 }
 
@@ -113,13 +118,13 @@ impl SpanReader {
             let parts = try_join_all(parts.map(|part| self.read_piece(settings, &group, span, part))).await?;
             return Ok(parts.into_iter().collect::<Option<Vec<_>>>().map(|parts| parts.concat()));
         }
-        self.read(span, Wanted::Bytes(range)).await
+        self.read(span, SpanReadTarget::Bytes(range)).await
     }
 
     async fn read_piece(
         &self,
         settings: &PeerSettings,
-        group: &Group,
+        group: &PeerCacheGroup,
         span: &Arc<StoredSpan>,
         (piece, range): (u32, Range<u32>),
     ) -> Result<Option<Vec<Bytes>>> {
@@ -128,7 +133,7 @@ impl SpanReader {
         let bytes = range.len() as u64;
         let origin = || async {
             let flight = InFlight::begin(shared, Source::Origin(class), bytes);
-            let read = self.read(span, Wanted::Bytes(range.clone())).await;
+            let read = self.read(span, SpanReadTarget::Bytes(range.clone())).await;
             flight.end(read.is_ok());
             read
         };
@@ -226,7 +231,7 @@ impl FileReader {
     pub fn at_peers(&self, warm: bool) -> BoxFuture<'_, Result<Vec<AtPeer>>> {
         Box::pin(async move {
             let shared = &self.resolver().reading.client.shared;
-            let group = shared.renewed(&Group::default()).await.unwrap_or_default();
+            let group = shared.renewed(&PeerCacheGroup::default()).await.unwrap_or_default();
             let patience = shared.caches.settings.get().copied().unwrap_or_default().timeout;
             let action = if warm { pb::PieceAction::Warm } else { pb::PieceAction::Look };
             let at_peer = |cache: &pb::PeerCache| AtPeer { peer: cache.clone().into(), bytes: 0, cached: 0 };
@@ -244,7 +249,7 @@ impl FileReader {
                         (home, range.len() as u64, matches!(answer, Ok(Some(_))))
                     })
                 });
-                let mut looks = stream::iter(looks.collect::<Vec<_>>()).buffer_unordered(LOOKS_IN_FLIGHT);
+                let mut looks = stream::iter(looks.collect::<Vec<_>>()).buffer_unordered(LOOKUPS_IN_FLIGHT);
                 while let Some((home, bytes, is_there)) = looks.next().await {
                     found[home].bytes += bytes;
                     found[home].cached += if is_there { bytes } else { 0 };

@@ -11,8 +11,8 @@ use futures_util::future::BoxFuture;
 use crate::connection::link_count::mark;
 use crate::error::{ClientError, Refusal, Result, if_found};
 use crate::names::by_path::{done_at, is_changed, link_reply};
-use crate::names::path::Path;
-use crate::names::walk::Want;
+use crate::names::path::ParsedPath;
+use crate::names::walk::PathWalkOptions;
 use crate::types::{CreateOptions, Made, Metadata, MoreAttributes, NewAttributes, Replace};
 use crate::{Client, Directory};
 
@@ -207,7 +207,12 @@ impl Directory {
     pub(crate) async fn link_of(&self, name: &[u8], version: InodeId) -> Result<Option<InodeId>> {
         let walked = self
             .client
-            .walk(&self.start(), Path::default().join(name), Want::default(), &self.what(name))
+            .walk(
+                &self.start(),
+                ParsedPath::default().join(name),
+                PathWalkOptions::default(),
+                &self.what(name),
+            )
             .await;
         Ok(if_found(walked)?.filter(|walked| walked.inode == version).and_then(|walked| walked.link))
     }

@@ -18,9 +18,9 @@ use tokio::sync::{Notify, Semaphore, mpsc, watch};
 use tokio::time::timeout;
 
 use crate::Client;
-use crate::cache::{Cache, CacheUsage, Lookup, Partition};
+use crate::cache::{Cache, CacheLookup, CacheUsage, Partition};
 use crate::contents::reader::join;
-use crate::contents::span_reader::{SpanReader, Wanted};
+use crate::contents::span_reader::{SpanReadTarget, SpanReader};
 use crate::error::Result;
 
 /// Maximum number of pieces being fetched or stored. `ANSWERS_MAX` limits the requests being served. Each
@@ -30,17 +30,17 @@ const ANSWERS_MAX: usize = 128;
 /// Maximum time that a piece stays in memory waiting for a slow disk or a slow reader.
 const HOLD_MAX: Duration = Duration::from_secs(10);
 /// How long to keep waiting for a cache lookup that is already late.
-const LOOK_MAX: Duration = Duration::from_millis(200);
+const LATE_LOOKUP_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Receives the bytes of a piece once they have been fetched. The sender is dropped if the fetch fails.
 type Fetching = watch::Receiver<Option<Bytes>>;
 
 /// The peer cache server of `eggsctl cache serve`, without the network listener.
 #[derive(Debug, Clone)]
-pub struct Home(Arc<Inner>);
+pub struct Home(Arc<HomeInner>);
 
 #[derive(Debug)]
-struct Inner {
+struct HomeInner {
     client: Client,
     partition: Partition,
     fetching: Mutex<HashMap<(BlockId, u32), Fetching>>,
@@ -54,7 +54,7 @@ impl Home {
         let fetches = Semaphore::new(FETCHES_MAX);
         let answers = Semaphore::new(ANSWERS_MAX);
         let (client, partition) = (client.clone(), client.partition_in(cache));
-        Home(Arc::new(Inner { client, partition, fetching: Mutex::default(), fetches, answers }))
+        Home(Arc::new(HomeInner { client, partition, fetching: Mutex::default(), fetches, answers }))
     }
 
     /// Sends a heartbeat for the cache in `register`, if one is given. Returns the caches of this login, and
@@ -121,7 +121,7 @@ impl Home {
         let key = (cells.block, piece.start);
         let mut fetching = self.0.fetching.lock().get(&key).cloned();
         if fetching.is_none() {
-            if let Some(bytes) = self.look(&cells, span.storage_class).await {
+            if let Some(bytes) = self.lookup(&cells, span.storage_class).await {
                 return Ok(bytes);
             }
             if action != pb::PieceAction::Look {
@@ -136,16 +136,16 @@ impl Home {
     }
 
     /// Looks up cells in the cache for peers, and then in the cache of this host's own programs.
-    async fn look(&self, cells: &Cells, class: u8) -> Option<Bytes> {
+    async fn lookup(&self, cells: &Cells, class: u8) -> Option<Bytes> {
         for partition in [&self.0.partition].into_iter().chain(self.0.client.shared.partition.get()) {
             let is_late = Notify::new();
             tokio::select! {
                 biased;
-                looked = partition.look(cells.clone(), cells.range.clone(), class, || is_late.notify_one()) => if let Lookup::Hit(bytes) = looked {
+                looked = partition.lookup(cells.clone(), cells.range.clone(), class, || is_late.notify_one()) => if let CacheLookup::Hit(bytes) = looked {
                     return Some(bytes);
                 },
                 // A busy disk is still cheaper than the origin.
-                () = async { is_late.notified().await; tokio::time::sleep(LOOK_MAX).await } => {}
+                () = async { is_late.notified().await; tokio::time::sleep(LATE_LOOKUP_TIMEOUT).await } => {}
             }
         }
         None
@@ -158,7 +158,7 @@ impl Home {
                 let _place = home.fetches.acquire().await;
                 let cached = SpanFile { block: key.0, span_bytes: span.size };
                 let reading = SpanReader::new(&home.client, file, &format!("inode {file}"));
-                if let Ok(Some(bytes)) = reading.read(&Arc::new(span), Wanted::Bytes(piece)).await {
+                if let Ok(Some(bytes)) = reading.read(&Arc::new(span), SpanReadTarget::Bytes(piece)).await {
                     let bytes = join(bytes);
                     sender.send_replace(Some(bytes.clone()));
                     let _ = timeout(HOLD_MAX, home.partition.store(cached, key.1, bytes)).await;

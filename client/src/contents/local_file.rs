@@ -19,7 +19,7 @@ const PARTS_AT_ONCE: usize = (512 << 10) / HOLE_BYTES;
 
 /// The result of [`read_span`].
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Found {
+pub(crate) enum SpanContent {
     Bytes,
     /// The whole span was a hole, and was skipped.
     Hole,
@@ -32,9 +32,9 @@ pub(crate) fn read_span(
     span: &mut BytesMut,
     mut filled: usize,
     size: usize,
-) -> std::io::Result<Found> {
+) -> std::io::Result<SpanContent> {
     if filled == 0 && skip_hole(file, size)? {
-        return Ok(Found::Hole);
+        return Ok(SpanContent::Hole);
     }
     while filled < size {
         let to = size.min(filled + READ_BYTES);
@@ -49,7 +49,7 @@ pub(crate) fn read_span(
         }
     }
     span.truncate(filled);
-    Ok(Found::Bytes)
+    Ok(SpanContent::Bytes)
 }
 
 /// Skips the next `size` bytes if they are all a hole, and returns whether it did. Holes may be a thousand
@@ -158,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn zeros_are_holes_at_the_end_of_a_file_and_bytes_elsewhere() {
+    fn zeros_become_holes_only_at_end_of_file() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("file");
         let open =
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_span_is_read_over_what_its_buffer_held() {
+    fn read_span_overwrites_old_buffer_contents() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("file");
         let contents: Vec<u8> = (0..(2 * READ_BYTES + 5) as u32).map(|n| (n >> 7) as u8 | 1).collect();
@@ -196,18 +196,19 @@ mod tests {
         let size = READ_BYTES + 3;
         // Read into a used buffer, a short buffer, and a buffer whose first bytes are already filled.
         let mut span = BytesMut::from(&vec![0xaa; size + 100][..]);
-        assert_eq!(read_span(&mut file, &mut span, 0, size).unwrap(), Found::Bytes);
+        assert_eq!(read_span(&mut file, &mut span, 0, size).unwrap(), SpanContent::Bytes);
         assert!(span[..] == contents[..size]);
         let mut span = BytesMut::from(&b"abc"[..]);
-        assert_eq!(read_span(&mut file, &mut span, 3, size).unwrap(), Found::Bytes);
+        assert_eq!(read_span(&mut file, &mut span, 3, size).unwrap(), SpanContent::Bytes);
         assert!(span[..3] == b"abc"[..] && span[3..] == contents[size..2 * size - 3]);
-        assert_eq!(read_span(&mut file, &mut span, 0, size).unwrap(), Found::Bytes);
+        assert_eq!(read_span(&mut file, &mut span, 0, size).unwrap(), SpanContent::Bytes);
         assert!(span[..] == contents[2 * size - 3..], "the end: {} bytes", span.len());
         // A hole longer than a span is skipped, and its end is read.
         File::options().write(true).open(&path).unwrap().set_len(0).unwrap();
         File::options().write(true).open(&path).unwrap().set_len(5 * size as u64).unwrap();
         file.seek(SeekFrom::Start(0)).unwrap();
-        let found: Vec<Found> = (0..5).map(|_| read_span(&mut file, &mut span, 0, size).unwrap()).collect();
-        assert!(found[4] == Found::Bytes && span[..] == vec![0u8; size][..], "{found:?}");
+        let found: Vec<SpanContent> =
+            (0..5).map(|_| read_span(&mut file, &mut span, 0, size).unwrap()).collect();
+        assert!(found[4] == SpanContent::Bytes && span[..] == vec![0u8; size][..], "{found:?}");
     }
 }

@@ -20,7 +20,7 @@ use crate::error::{ClientError, Result};
 use crate::names::by_path::{DIRECTORY_MODE, FILE_MODE, check_name};
 use crate::names::directory::LINK_MODE;
 use crate::names::file_time::file_time;
-use crate::names::path::Path;
+use crate::names::path::ParsedPath;
 use crate::types::{CreateOptions, Made, Metadata, MoreAttributes, NewAttributes, Published, Replace};
 use crate::{Client, Directory};
 
@@ -31,7 +31,7 @@ use crate::{Client, Directory};
 /// no reader sees a partial entry.
 #[must_use]
 pub struct NewEntry<'a> {
-    target: Target<'a>,
+    target: NewEntryTarget<'a>,
     mode: Option<u32>,
     /// The attributes other than the mode, whose default depends on the type of the entry.
     attributes: NewAttributes,
@@ -48,7 +48,7 @@ pub struct NewEntry<'a> {
 }
 
 #[derive(Debug)]
-enum Target<'a> {
+enum NewEntryTarget<'a> {
     Path(&'a Client, Bytes),
     Name(&'a Directory, Bytes),
 }
@@ -57,7 +57,7 @@ enum Target<'a> {
 impl Client {
     /// Returns a builder for a new entry at a path. The parent directory must exist.
     pub fn make(&self, path: impl AsRef<[u8]>) -> NewEntry<'_> {
-        NewEntry::new(Target::Path(self, Bytes::copy_from_slice(path.as_ref())))
+        NewEntry::new(NewEntryTarget::Path(self, Bytes::copy_from_slice(path.as_ref())))
     }
 }
 
@@ -65,30 +65,30 @@ impl Client {
 impl Directory {
     /// Returns a builder for a new entry in this directory.
     pub fn make(&self, name: impl AsRef<[u8]>) -> NewEntry<'_> {
-        NewEntry::new(Target::Name(self, Bytes::copy_from_slice(name.as_ref())))
+        NewEntry::new(NewEntryTarget::Name(self, Bytes::copy_from_slice(name.as_ref())))
     }
 }
 
-impl Target<'_> {
+impl NewEntryTarget<'_> {
     fn client(&self) -> &Client {
         match self {
-            Target::Path(client, _) => client,
-            Target::Name(directory, _) => &directory.client,
+            NewEntryTarget::Path(client, _) => client,
+            NewEntryTarget::Name(directory, _) => &directory.client,
         }
     }
 
     /// Resolves the target to its parent directory and name.
     async fn find(&self) -> Result<(Directory, Bytes)> {
         match self {
-            Target::Path(client, path) => client.parent_of(path).await,
-            Target::Name(directory, name) => Ok(((*directory).clone(), name.clone())),
+            NewEntryTarget::Path(client, path) => client.parent_of(path).await,
+            NewEntryTarget::Name(directory, name) => Ok(((*directory).clone(), name.clone())),
         }
     }
 }
 
 /// # Options
 impl<'a> NewEntry<'a> {
-    fn new(target: Target<'a>) -> Self {
+    fn new(target: NewEntryTarget<'a>) -> Self {
         let (more, replace) = Default::default();
         let (uid, gid) = target.client().owner().unwrap_or_default();
         let attributes = NewAttributes { uid, gid, ..NewAttributes::default() };
@@ -330,8 +330,8 @@ impl<'a> NewEntry<'a> {
     /// Creates an empty directory. Use [`Client::mkdir_all`] to create missing parents too.
     pub fn directory(mut self) -> BoxFuture<'a, Result<Directory>> {
         Box::pin(async move {
-            if let Target::Path(_, path) = &self.target
-                && Path::parse(path)?.names.is_empty()
+            if let NewEntryTarget::Path(_, path) = &self.target
+                && ParsedPath::parse(path)?.names.is_empty()
             {
                 return Err(ClientError::of(ShardError::Exists, "/"));
             }

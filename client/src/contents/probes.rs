@@ -11,31 +11,31 @@ use eggs_client_core::silence::LOOK_EVERY;
 use eggs_proto::{BlockServiceId, pb};
 use tokio::time::{sleep, timeout};
 
-use crate::connection::shared::Shared;
+use crate::connection::shared::ClientShared;
 use crate::contents::blocks::client;
 
 /// Timeout for a probe. A connection to an unresponsive host breaks before this timeout.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-impl Shared {
+impl ClientShared {
     pub fn is_silent(&self, service: BlockServiceId) -> bool {
-        let map = self.map_at_hand();
+        let map = self.cached_map();
         map.service(service).is_some_and(|peer| self.silences.lock().is_silent(&peer.address))
     }
 
     /// Returns the disks of unresponsive hosts.
     pub fn silent_disks(&self) -> Vec<u64> {
-        let map = self.map_at_hand();
+        let map = self.cached_map();
         self.silences.lock().avoided(map.disks(), 0)
     }
 
     /// Returns the disks that a new span of `blocks` blocks should avoid: the `failed` disks, and the disks
     /// of unresponsive hosts if the span can do without them.
     pub fn avoided(&self, storage_class: u8, blocks: usize, failed: &BTreeSet<u64>) -> Vec<u64> {
-        let map = self.map_at_hand();
+        let map = self.cached_map();
         let usable = map
             .disks()
-            .filter(|(id, _)| map.takes(BlockServiceId(*id), storage_class) && !failed.contains(id));
+            .filter(|(id, _)| map.accepts_class(BlockServiceId(*id), storage_class) && !failed.contains(id));
         let mut avoided = self.silences.lock().avoided(usable, blocks);
         avoided.extend(failed);
         avoided
@@ -44,7 +44,7 @@ impl Shared {
     /// Records that blocks have waited another [`LOOK_EVERY`] for these services, and starts any probes that
     /// are due.
     pub fn probe(self: &Arc<Self>, awaited: impl Iterator<Item = BlockServiceId>) {
-        let map = self.map_at_hand();
+        let map = self.cached_map();
         let awaited: Vec<_> =
             awaited.filter_map(|service| Some(map.service(service)?.address.clone())).collect();
         let all = map.disks().filter(|(id, _)| map.readable(BlockServiceId(*id))).map(|(_, address)| address);
@@ -72,9 +72,9 @@ impl Shared {
 
 /// Probes a host until it replies. Also stops when the client is dropped, or when the map no longer has a
 /// disk at that address.
-async fn probe_until_answered(weak: Weak<Shared>, address: Arc<str>) {
+async fn probe_until_answered(weak: Weak<ClientShared>, address: Arc<str>) {
     while let Some(shared) = weak.upgrade() {
-        let Some(peer) = shared.map_at_hand().block_peers().into_iter().find(|peer| peer.address == address)
+        let Some(peer) = shared.cached_map().block_peers().into_iter().find(|peer| peer.address == address)
         else {
             return shared.silences.lock().forget(&address);
         };

@@ -26,12 +26,12 @@ use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-use crate::batches::{Cut, cut_up};
+use crate::batches::{BatchLimits, split_into_batches};
 use crate::connection::ask::Deadline;
 use crate::connection::call::NO_SPACE_TIMEOUT;
 use crate::connection::lease::PAUSE;
 use crate::contents::blocks_many::NotWritten;
-use crate::contents::eden::{Prepared, Spare};
+use crate::contents::eden::{PreparedSpan, SpareBuffers};
 use crate::contents::local_file::blocking;
 use crate::contents::reader::join;
 use crate::contents::span_writer::{SpanWriter, eden_reply};
@@ -39,7 +39,7 @@ use crate::contents::unpublished::Unpublished;
 use crate::contents::writer::{FileWriter, published};
 use crate::error::{ClientError, Refusal, Result};
 use crate::names::by_path::{check_name, file_attributes};
-use crate::names::more_attributes::More;
+use crate::names::more_attributes::ExtraAttributes;
 use crate::totals::quota::CLAIMS_AT_ONCE;
 use crate::types::{CreateOptions, MoreAttributes, Published, Replace, SmallFile};
 use crate::{Client, Directory};
@@ -54,7 +54,7 @@ const BATCHES_IN_FLIGHT: usize = 4;
 const FILES_IN_FLIGHT: usize = 4;
 /// Maximum number of files in one batch that are concurrently placed again because their block services were
 /// busy. Each block then needs its own request, which adds load.
-const ANEW_IN_FLIGHT: usize = 8;
+const RETRIES_IN_FLIGHT: usize = 8;
 /// Maximum number of failed block services that later batches avoid.
 const AVOID_MAX: usize = 16;
 
@@ -63,10 +63,10 @@ type Answers = Vec<(usize, Result<Published>)>;
 
 /// The extra attributes of each file. For files from a hold's queue, also the holder's token, and the files'
 /// ids if the lease is still valid.
-type Given<'a> = (&'a [More], Option<(u64, Option<&'a pb::Queue>)>);
+type BatchContext<'a> = (&'a [ExtraAttributes], Option<(u64, Option<&'a pb::Queue>)>);
 
 /// A file whose span has been placed.
-struct Placed {
+struct PlacedFile {
     n: usize,
     /// The file, without its contents.
     file: SmallFile,
@@ -90,7 +90,8 @@ impl Directory {
     ) -> BoxFuture<'a, Vec<Result<Published>>> {
         Box::pin(async move {
             let (files, given): (Vec<_>, Vec<_>) = files.into_iter().unzip();
-            let more: Vec<More> = given.iter().map(|given| self.client.more(given.clone(), false)).collect();
+            let more: Vec<ExtraAttributes> =
+                given.iter().map(|given| self.client.more(given.clone(), false)).collect();
             let inline = self.rules.inline_bytes_max().min(INLINE_BYTES_MAX) as usize;
             let small = self.rules.span_bytes_max().min(SMALL_FILE_BYTES_MAX as u32) as usize;
             let mut answers: Vec<Option<Result<Published>>> = files.iter().map(|_| None).collect();
@@ -135,7 +136,8 @@ impl Directory {
             }
             for (answer, more) in answers.iter_mut().zip(&more) {
                 let Some(Ok(published)) = answer else { continue };
-                let given = self.client.give_afterwards(published.inode, more.afterwards.clone()).await;
+                let given =
+                    self.client.set_deferred_attributes(published.inode, more.afterwards.clone()).await;
                 if let Err(error) = given {
                     *answer = Some(Err(error));
                 }
@@ -161,7 +163,7 @@ impl Directory {
     }
 
     /// Writes files that are stored inline in the metadata. One request creates, fills and names them.
-    async fn put_inline_batch(&self, files: Vec<Numbered>, more: &[More]) -> Answers {
+    async fn put_inline_batch(&self, files: Vec<Numbered>, more: &[ExtraAttributes]) -> Answers {
         let op = |(n, file): &Numbered| {
             let put = self.put_small(file.name.clone(), file.contents.clone(), &options_of(file));
             write_op::Op::PutSmall(pb::PutSmall { more: more[*n].with_name.clone(), ..put })
@@ -174,15 +176,21 @@ impl Directory {
 
     /// Writes files that have a single span: places them in one request, writes their blocks, and publishes
     /// them in another request.
-    async fn put_batch(&self, files: Vec<Numbered>, more: &[More], avoid: &Mutex<BTreeSet<u64>>) -> Answers {
+    async fn put_batch(
+        &self,
+        files: Vec<Numbered>,
+        more: &[ExtraAttributes],
+        avoid: &Mutex<BTreeSet<u64>>,
+    ) -> Answers {
         let mut answers = Answers::new();
         let Some((written, mut unpublished)) =
             self.store_batch(files, (more, None), avoid, &mut answers).await
         else {
             return answers;
         };
-        let link = |(_, link): &(Placed, pb::LinkEden)| write_op::Op::LinkEden(link.clone());
-        let answer = |(placed, _): &(Placed, _), result| published(result, placed.sum, &placed.writer.what);
+        let link = |(_, link): &(PlacedFile, pb::LinkEden)| write_op::Op::LinkEden(link.clone());
+        let answer =
+            |(placed, _): &(PlacedFile, _), result| published(result, placed.sum, &placed.writer.what);
         let linked = self.client.shared.write_each(self.inode.shard(), &written, link, answer).await;
         for ((placed, _), linked) in written.into_iter().zip(linked) {
             if linked.is_ok() {
@@ -198,14 +206,14 @@ impl Directory {
     async fn store_batch(
         &self,
         files: Vec<Numbered>,
-        given: Given<'_>,
+        given: BatchContext<'_>,
         avoid: &Mutex<BTreeSet<u64>>,
         answers: &mut Answers,
-    ) -> Option<(Vec<(Placed, pb::LinkEden)>, Unpublished)> {
+    ) -> Option<(Vec<(PlacedFile, pb::LinkEden)>, Unpublished)> {
         let rules = self.rules.clone();
         let prepare = move |(n, mut file): Numbered| {
             let span = std::mem::take(&mut file.contents).into();
-            ((n, file), Prepared::new(span, &rules, &mut Spare::default()))
+            ((n, file), PreparedSpan::new(span, &rules, &mut SpareBuffers::default()))
         };
         let prepared = match blocking(move || files.into_iter().map(prepare).collect()).await {
             Ok(prepared) => prepared,
@@ -217,8 +225,8 @@ impl Directory {
         };
         let (placed, unpublished) = self.place(prepared, given, avoid, answers).await?;
         let written = self.write_blocks(placed, avoid, answers).await;
-        let link = |(placed, proofs): (Placed, Vec<Bytes>)| {
-            let Placed { file, writer, sum, .. } = &placed;
+        let link = |(placed, proofs): (PlacedFile, Vec<Bytes>)| {
+            let PlacedFile { file, writer, sum, .. } = &placed;
             let link = pb::LinkEden {
                 file: writer.file.0,
                 cookie: writer.cookie,
@@ -240,11 +248,11 @@ impl Directory {
     /// `None` if no file was started.
     async fn place(
         &self,
-        files: Vec<(Numbered, Result<Prepared>)>,
-        (more, held): Given<'_>,
+        files: Vec<(Numbered, Result<PreparedSpan>)>,
+        (more, held): BatchContext<'_>,
         avoid: &Mutex<BTreeSet<u64>>,
         answers: &mut Answers,
-    ) -> Option<(Vec<Placed>, Unpublished)> {
+    ) -> Option<(Vec<PlacedFile>, Unpublished)> {
         let (shared, avoid) = (&self.client.shared, avoid.lock().clone());
         let mut ops = Vec::new();
         let mut asked = Vec::new();
@@ -299,7 +307,7 @@ impl Directory {
                 let shared = shared.clone();
                 let cookie = reply.cookie;
                 let writer = SpanWriter { shared, file: InodeId(reply.file), cookie, what, offset: 0 };
-                Ok(Placed { n, file, writer, sum, blocks })
+                Ok(PlacedFile { n, file, writer, sum, blocks })
             });
             match begun {
                 Ok(begun) => placed.push(begun),
@@ -312,10 +320,10 @@ impl Directory {
     /// Writes the blocks of all files. Returns the files whose blocks are durable, with their proofs.
     async fn write_blocks(
         &self,
-        mut placed: Vec<Placed>,
+        mut placed: Vec<PlacedFile>,
         avoid: &Mutex<BTreeSet<u64>>,
         answers: &mut Answers,
-    ) -> Vec<(Placed, Vec<Bytes>)> {
+    ) -> Vec<(PlacedFile, Vec<Bytes>)> {
         let mut blocks: Vec<(usize, WriteBlock)> = Vec::new();
         let mut whole = Vec::new();
         for (at, file) in placed.iter_mut().enumerate() {
@@ -352,7 +360,7 @@ impl Directory {
         }
         // Files that are complete finish immediately. The other files write their remaining blocks one by
         // one.
-        let crowd = Semaphore::new(ANEW_IN_FLIGHT);
+        let crowd = Semaphore::new(RETRIES_IN_FLIGHT);
         let ends = placed.into_iter().zip(again).enumerate().map(|(at, (mut placed, again))| {
             let crowd = crowded.contains(&at).then_some(&crowd);
             async move {
@@ -397,8 +405,10 @@ impl Client {
             Ok(directory) => directory,
             Err(error) => return vec![Err(error); files.len()],
         };
-        let more: Vec<More> =
-            files.iter().map(|file| More { with_name: file.more.clone(), afterwards: None }).collect();
+        let more: Vec<ExtraAttributes> = files
+            .iter()
+            .map(|file| ExtraAttributes { with_name: file.more.clone(), afterwards: None })
+            .collect();
         let small = |file: &pb::PutSmall| {
             let replace = if file.replace() == pb::Replace::Refuse { Replace::Refuse } else { Replace::File };
             SmallFile {
@@ -441,8 +451,14 @@ fn options_of(file: &SmallFile) -> CreateOptions {
 }
 
 /// Splits files into batches so that no request is too large.
-fn batches(files: Vec<Numbered>, more: &[More]) -> Vec<Vec<Numbered>> {
-    cut_up(files, &Cut { bytes_max: BATCH_BYTES_MAX, items_max: BATCH_OPS_MAX }, |(n, file)| {
-        file.contents.len() + file.name.len() + more[*n].with_name.as_ref().map_or(0, Message::encoded_len)
-    })
+fn batches(files: Vec<Numbered>, more: &[ExtraAttributes]) -> Vec<Vec<Numbered>> {
+    split_into_batches(
+        files,
+        &BatchLimits { bytes_max: BATCH_BYTES_MAX, items_max: BATCH_OPS_MAX },
+        |(n, file)| {
+            file.contents.len()
+                + file.name.len()
+                + more[*n].with_name.as_ref().map_or(0, Message::encoded_len)
+        },
+    )
 }

@@ -260,7 +260,7 @@ impl ManyReader {
     /// Returns the next file in the requested order, or `None` after the last file.
     pub async fn next(&mut self) -> Option<Result<ReadFile>> {
         loop {
-            self.go_on().await;
+            self.fill_pipeline().await;
             if let Some(ready) = self.ready.pop_front() {
                 return Some(ready);
             }
@@ -273,7 +273,7 @@ impl ManyReader {
     }
 
     /// Keeps up to `WINDOWS_IN_FLIGHT` windows in flight, and opens the files for the following window.
-    async fn go_on(&mut self) {
+    async fn fill_pipeline(&mut self) {
         while self.windows.len() < WINDOWS_IN_FLIGHT {
             if self.opened.is_empty() {
                 self.open_ahead();

@@ -22,15 +22,15 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
 use crate::connection::in_use::InUse;
-use crate::contents::reader::ahead::Ahead;
+use crate::contents::reader::ahead::FileReadAhead;
 use crate::contents::reader::stream::FileStream;
-use crate::contents::resolver::{Chunk, EXTENTS_MAX, Resolver};
+use crate::contents::resolver::{ContentChunk, EXTENTS_MAX, Resolver};
 use crate::contents::span_reader::SpanReader;
 use crate::error::{ClientError, Refusal, Result};
 use crate::names::by_path::{check_name, optional};
-use crate::names::path::Path;
+use crate::names::path::ParsedPath;
 use crate::names::view::{DirectoryView, View};
-use crate::names::walk::{Start, Want};
+use crate::names::walk::{PathWalkOptions, WalkStart};
 use crate::names::walk_nofollow::Reached;
 use crate::types::{Metadata, Span};
 use crate::{Client, Directory};
@@ -47,17 +47,17 @@ const CHUNK_BYTES_MIN: usize = 128 << 10;
 /// dropped.
 #[derive(Debug, Clone)]
 pub struct FileReader {
-    open: Arc<Open>,
+    open: Arc<ReaderState>,
 }
 
 #[derive(Debug)]
-pub(crate) struct Open {
+pub(crate) struct ReaderState {
     resolver: Resolver,
     pub metadata: Metadata,
     grows_from: InodeId,
     areas: Vec<u64>,
     is_from_memory: bool,
-    ahead: Ahead,
+    ahead: FileReadAhead,
     /// When the file was last protected from collection by `hold`, or when it was opened. `None` if the file
     /// must be protected immediately.
     held: Mutex<Option<Instant>>,
@@ -73,13 +73,19 @@ impl Client {
 
     pub(crate) fn open_from<'a>(
         &'a self,
-        start: &'a Start,
-        path: Path,
+        start: &'a WalkStart,
+        path: ParsedPath,
         at: Time,
         what: &'a str,
     ) -> BoxFuture<'a, Result<FileReader>> {
         Box::pin(async move {
-            let want = Want { at, attributes: true, spans: true, follow: true, ..Want::default() };
+            let want = PathWalkOptions {
+                at,
+                attributes: true,
+                spans: true,
+                follow: true,
+                ..PathWalkOptions::default()
+            };
             let walked = self.walk(start, path, want, what).await?;
             let reader = FileReader::new(self, walked.inode, walked.opened(), what, Arc::default())?;
             if !at.is_unset() && !self.shared.map().has_level_needs {
@@ -128,22 +134,24 @@ impl Client {
 impl View {
     /// Opens a file for reading. Links are followed.
     pub async fn open(&self, path: impl AsRef<[u8]>) -> Result<FileReader> {
-        let path = Path::parse(path.as_ref())?;
+        let path = ParsedPath::parse(path.as_ref())?;
         let what = path.to_string();
-        self.client.open_from(&Start::root(), path, self.at, &what).await
+        self.client.open_from(&WalkStart::root(), path, self.at, &what).await
     }
 
     /// Opens a file by inode. The contents are the same at every instant, but the attributes are taken from
     /// this view's instant.
     pub async fn open_inode(&self, file: InodeId) -> Result<FileReader> {
-        self.client.open_from(&Start::at(file), Path::default(), self.at, &format!("inode {file}")).await
+        self.client
+            .open_from(&WalkStart::at(file), ParsedPath::default(), self.at, &format!("inode {file}"))
+            .await
     }
 }
 
 impl DirectoryView {
     pub async fn open(&self, name: impl AsRef<[u8]>) -> Result<FileReader> {
         let what = self.directory.what(name.as_ref());
-        let path = Path::default().join(check_name(name.as_ref(), &what)?);
+        let path = ParsedPath::default().join(check_name(name.as_ref(), &what)?);
         self.directory.client.open_from(&self.directory.start(), path, self.at, &what).await
     }
 }
@@ -158,8 +166,8 @@ impl Directory {
     /// same request. A damaged file may be returned without a reader.
     pub async fn lookup_and_open(&self, name: impl AsRef<[u8]>) -> Result<(Metadata, Option<FileReader>)> {
         let what = self.what(name.as_ref());
-        let path = Path::default().join(check_name(name.as_ref(), &what)?);
-        let want = Want { attributes: true, spans: true, ..Want::default() };
+        let path = ParsedPath::default().join(check_name(name.as_ref(), &what)?);
+        let want = PathWalkOptions { attributes: true, spans: true, ..PathWalkOptions::default() };
         let walked = self.client.walk(&self.start(), path, want, &what).await?;
         let attributes = walked.attributes.clone().ok_or_else(|| ClientError::not_found(&what))?;
         let metadata = Metadata::from_wire(walked.inode, attributes)?;
@@ -219,13 +227,13 @@ impl FileReader {
         }
         // A file that currently exists is kept for an hour after it is deleted, so it counts as just held.
         let held = Mutex::new(Some(Instant::now()));
-        let open = Open {
+        let open = ReaderState {
             resolver: Resolver { reading, catalog },
             metadata,
             grows_from,
             areas,
             is_from_memory,
-            ahead: Ahead::default(),
+            ahead: FileReadAhead::default(),
             held,
             in_use: OnceLock::new(),
         };
@@ -324,7 +332,7 @@ impl FileReader {
     async fn chunks(&self, offset: u64, length: usize) -> Result<Vec<Bytes>> {
         let end = offset.saturating_add(length as u64).min(self.size());
         let chunks = self.resolver().read(offset.min(end)..end).await?;
-        Ok(chunks.into_iter().map(Chunk::into_bytes).collect())
+        Ok(chunks.into_iter().map(ContentChunk::into_bytes).collect())
     }
 
     /// Reads the whole file. Fails with `Invalid` if the file is longer than `limit`.
@@ -387,16 +395,16 @@ impl FileReader {
     }
 }
 
-impl Open {
+impl ReaderState {
     /// Returns a second handle to the same file, with its own read-ahead state.
-    pub fn twin(&self) -> Open {
-        Open {
+    pub fn twin(&self) -> ReaderState {
+        ReaderState {
             areas: self.areas.clone(),
             is_from_memory: self.is_from_memory,
             resolver: self.resolver.clone(),
             metadata: self.metadata.clone(),
             grows_from: self.grows_from,
-            ahead: Ahead::default(),
+            ahead: FileReadAhead::default(),
             held: Mutex::new(*self.held.lock()),
             in_use: self.in_use.clone(),
         }

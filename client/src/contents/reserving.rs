@@ -13,13 +13,13 @@ use futures_util::future::join_all;
 use tokio::time::sleep;
 
 use crate::connection::ask::Deadline;
-use crate::connection::shared::Shared;
+use crate::connection::shared::ClientShared;
 
 /// Timeout for a shard's reply. A closing client waits this long, and reserved places that it never learns of
 /// simply expire later.
-const PATIENCE: Duration = Duration::from_secs(3);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
-impl Shared {
+impl ClientShared {
     /// Takes reserved places for a file that is about to be written in `directory`, if any are in stock.
     pub fn take_places(
         self: &Arc<Self>,
@@ -32,7 +32,11 @@ impl Shared {
             return None;
         }
         let takes = |disk| {
-            if kind.mixes_classes() { map.writable(disk) } else { map.takes(disk, kind.storage_class) }
+            if kind.mixes_classes() {
+                map.writable(disk)
+            } else {
+                map.accepts_class(disk, kind.storage_class)
+            }
         };
         let slow = self.slow_disks(layout);
         let is_usable = |disk| takes(disk) && !self.is_silent(disk) && !slow.contains(&disk.0);
@@ -60,7 +64,7 @@ impl Shared {
     async fn reserve_places(self: Arc<Self>, kind: Kind, directory: InodeId, count: usize) {
         let ops = vec![kind.request(directory); count];
         let results =
-            self.shard_write_once(kind.shard, ops, Deadline::new(PATIENCE)).await.unwrap_or_default();
+            self.shard_write_once(kind.shard, ops, Deadline::new(REQUEST_TIMEOUT)).await.unwrap_or_default();
         let last = self.reservations.lock().stock(kind, results);
         if let Some(last) = last {
             tokio::spawn(give_back_when_idle(Arc::downgrade(&self), kind, last));
@@ -80,7 +84,7 @@ impl Shared {
             let abandon = Op::AbandonEden(pb::AbandonEden { file: file.0, cookie });
             writes.entry(file.shard()).or_default().push(abandon);
         }
-        let deadline = Deadline::new(PATIENCE);
+        let deadline = Deadline::new(REQUEST_TIMEOUT);
         let writes = writes.into_iter().map(|(shard, ops)| self.shard_write_once(shard, ops, deadline));
         if let Some(error) = join_all(writes.collect::<Vec<_>>()).await.into_iter().find_map(Result::err) {
             tracing::debug!(%error, "reserved places not given back; they will expire");
@@ -90,7 +94,7 @@ impl Shared {
 
 /// Periodically releases idle reservations. Stops once `last` has been used or released, or the client is
 /// dropped.
-async fn give_back_when_idle(client: Weak<Shared>, kind: Kind, last: InodeId) {
+async fn give_back_when_idle(client: Weak<ClientShared>, kind: Kind, last: InodeId) {
     loop {
         sleep(IDLE / 2).await;
         let Some(shared) = client.upgrade() else { return };

@@ -33,32 +33,32 @@ pub(crate) type Ranges = VecDeque<(InodeId, Range<u64>)>;
 
 /// A part of the result of a read.
 #[derive(Debug)]
-pub(crate) enum Chunk {
+pub(crate) enum ContentChunk {
     /// Bytes, with their CRC if they are a whole cell that has been verified against that CRC.
     Bytes(Bytes, Option<u32>),
     Hole(u64),
 }
 
-impl Chunk {
+impl ContentChunk {
     pub fn length(&self) -> u64 {
         match self {
-            Chunk::Bytes(bytes, _) => bytes.len() as u64,
-            Chunk::Hole(length) => *length,
+            ContentChunk::Bytes(bytes, _) => bytes.len() as u64,
+            ContentChunk::Hole(length) => *length,
         }
     }
 
     pub fn sum(&self) -> Crc {
         match self {
-            Chunk::Bytes(bytes, Some(crc)) => Crc::new(*crc, bytes.len() as u64),
-            Chunk::Bytes(bytes, None) => Crc::of(bytes),
-            Chunk::Hole(length) => Crc::of_zeros(*length),
+            ContentChunk::Bytes(bytes, Some(crc)) => Crc::new(*crc, bytes.len() as u64),
+            ContentChunk::Bytes(bytes, None) => Crc::of(bytes),
+            ContentChunk::Hole(length) => Crc::of_zeros(*length),
         }
     }
 
     pub fn into_bytes(self) -> Bytes {
         match self {
-            Chunk::Bytes(bytes, _) => bytes,
-            Chunk::Hole(length) => BytesMut::zeroed(length as usize).freeze(),
+            ContentChunk::Bytes(bytes, _) => bytes,
+            ContentChunk::Hole(length) => BytesMut::zeroed(length as usize).freeze(),
         }
     }
 }
@@ -70,13 +70,13 @@ pub(crate) struct Resolver {
     pub catalog: Arc<Mutex<Catalog>>,
 }
 
-enum Setback {
+enum AttemptError {
     /// The catalog is out of date. The error is returned if the retries run out.
     Stale(ClientError),
     Failed(ClientError),
 }
 
-type Attempt<T = ()> = Result<T, Setback>;
+type Attempt<T = ()> = Result<T, AttemptError>;
 
 impl Resolver {
     /// Runs a query on the catalog, fetching what the catalog lacks until the query succeeds.
@@ -143,7 +143,7 @@ impl Resolver {
     }
 
     /// Reads a range that lies inside the open file.
-    pub async fn read(&self, range: Range<u64>) -> Result<Vec<Chunk>> {
+    pub async fn read(&self, range: Range<u64>) -> Result<Vec<ContentChunk>> {
         let mut ranges = Ranges::from([(self.reading.file, range)]);
         let mut read = Vec::new();
         while !ranges.is_empty() {
@@ -158,7 +158,7 @@ impl Resolver {
         &'a self,
         ranges: &'a mut Ranges,
         bytes_max: u64,
-    ) -> BoxFuture<'a, Result<Vec<Chunk>>> {
+    ) -> BoxFuture<'a, Result<Vec<ContentChunk>>> {
         Box::pin(async move {
             let mut moves = 0;
             loop {
@@ -176,16 +176,16 @@ impl Resolver {
         })
     }
 
-    fn recover(&self, setback: Setback, moves: &mut u32) -> Result<()> {
+    fn recover(&self, setback: AttemptError, moves: &mut u32) -> Result<()> {
         *moves += 1;
         match setback {
-            Setback::Stale(_) if *moves <= MOVES_MAX => self.catalog.lock().forget(),
-            Setback::Stale(error) | Setback::Failed(error) => return Err(error),
+            AttemptError::Stale(_) if *moves <= MOVES_MAX => self.catalog.lock().forget(),
+            AttemptError::Stale(error) | AttemptError::Failed(error) => return Err(error),
         }
         Ok(())
     }
 
-    async fn fetch(&self, extents: &[Extent]) -> Attempt<Vec<Chunk>> {
+    async fn fetch(&self, extents: &[Extent]) -> Attempt<Vec<ContentChunk>> {
         let mut contents = vec![Vec::new(); extents.len()];
         let fetches =
             stream::iter(reads(extents)).map(|read| async move { (self.read_span(&read.bytes).await, read) });
@@ -196,13 +196,13 @@ impl Resolver {
         let mut chunks = Vec::new();
         for (extent, bytes) in extents.iter().zip(contents) {
             match extent {
-                Extent::Hole(length) => chunks.push(Chunk::Hole(*length)),
+                Extent::Hole(length) => chunks.push(ContentChunk::Hole(*length)),
                 Extent::Stored(SpanRange { span, range, .. }) => {
                     let mut offset = range.start as usize;
                     for piece in bytes {
                         let crc = span.cell_crc(offset, piece.len());
                         offset += piece.len();
-                        chunks.push(Chunk::Bytes(piece, crc));
+                        chunks.push(ContentChunk::Bytes(piece, crc));
                     }
                 }
             }
@@ -215,7 +215,7 @@ impl Resolver {
         let reading = SpanReader { file: bytes.file, is_lender, ..self.reading.clone() };
         let read = reading.read_through_cache(&bytes.span, bytes.range.clone()).await;
         let moving = || reading.corrupt(format!("the blocks at {} keep moving", bytes.span.offset));
-        read.map_err(Setback::Failed)?.ok_or_else(|| Setback::Stale(moving()))
+        read.map_err(AttemptError::Failed)?.ok_or_else(|| AttemptError::Stale(moving()))
     }
 
     fn supply(&self, needs: Vec<Need>) -> BoxFuture<'_, Attempt> {
@@ -239,7 +239,7 @@ impl Resolver {
     /// Opens as many of the files as fit in one reply.
     async fn open(&self, shard: ShardId, files: Vec<u64>) -> Attempt {
         let page = self.reading.client.open_page(shard, &files).await;
-        let page = page.map_err(|error| Setback::Failed(error.on(&self.reading.what)))?;
+        let page = page.map_err(|error| AttemptError::Failed(error.on(&self.reading.what)))?;
         for (file, opened) in files.into_iter().map(InodeId).zip(page) {
             match (&opened.error, &opened.attributes) {
                 (Some(error), _) => return Err(self.refused(file, ClientError::from_shard(error, file))),
@@ -267,20 +267,20 @@ impl Resolver {
 
     /// Classifies an error from a shard. An error about a lender means that the catalog is stale: a lender
     /// can be deleted once its borrower is restriped, and its ticket can expire.
-    fn refused(&self, file: InodeId, error: ClientError) -> Setback {
+    fn refused(&self, file: InodeId, error: ClientError) -> AttemptError {
         if (error.is_not_found() || error.is_outside_grants()) && file != self.reading.file {
-            Setback::Stale(ClientError::of(ShardError::NoLender, &self.reading.what))
+            AttemptError::Stale(ClientError::of(ShardError::NoLender, &self.reading.what))
         } else {
-            Setback::Failed(error.on(&self.reading.what))
+            AttemptError::Failed(error.on(&self.reading.what))
         }
     }
 
-    fn unusable(&self, error: &PieceError) -> Setback {
+    fn unusable(&self, error: &PieceError) -> AttemptError {
         let corrupt = self.reading.corrupt(error.to_string());
         if matches!(error, PieceError::Restriped(_)) {
-            Setback::Stale(corrupt)
+            AttemptError::Stale(corrupt)
         } else {
-            Setback::Failed(corrupt)
+            AttemptError::Failed(corrupt)
         }
     }
 }

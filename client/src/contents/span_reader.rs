@@ -21,18 +21,18 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
-use self::hedging::Watch;
+use self::hedging::FetchMonitor;
 use crate::Client;
 use crate::contents::fetching::Fetching;
 use crate::error::{ClientError, Refusal, Result};
 use crate::metrics::Kind;
 
 /// Maximum number of fetches that are recorded for one read. Later fetches are omitted.
-const FETCHES_TOLD_MAX: usize = 100_000;
+const RECORDED_FETCHES_MAX: usize = 100_000;
 
 /// The part of a span to read.
 #[derive(Debug, Clone)]
-pub(crate) enum Wanted {
+pub(crate) enum SpanReadTarget {
     /// A byte range, relative to the start of the span.
     Bytes(Range<u32>),
     /// The cells of one block in some stripes.
@@ -103,7 +103,7 @@ pub(crate) struct SpanReader {
     pub patience: Duration,
 }
 
-struct Attempt {
+struct SpanReadAttempt {
     /// The bytes, or a description of the blocks that are unavailable.
     read: Result<Vec<Bytes>, String>,
     /// The block services that did not answer.
@@ -113,7 +113,7 @@ struct Attempt {
 }
 
 /// Tracks the fetches of one attempt, and passes them to the listener if the caller wants a report.
-struct Told<'a> {
+struct FetchRecorder<'a> {
     listener: Option<&'a Listener>,
     span: u64,
     fetches: Vec<(Fetch, Instant, bool)>,
@@ -147,7 +147,7 @@ impl SpanReader {
     pub fn read<'a>(
         &'a self,
         span: &'a Arc<StoredSpan>,
-        wanted: Wanted,
+        wanted: SpanReadTarget,
     ) -> BoxFuture<'a, Result<Option<Vec<Bytes>>>> {
         Box::pin(async move {
             let shared = &self.client.shared;
@@ -161,7 +161,7 @@ impl SpanReader {
                 let seen = shared.map_time();
                 let shown = self.tickets(span);
                 let mut attempt = self.read_once(span, &wanted, late.take()).await?;
-                if let (Err(_), Some(copy), Wanted::Bytes(_)) = (&attempt.read, &span.copy, &wanted) {
+                if let (Err(_), Some(copy), SpanReadTarget::Bytes(_)) = (&attempt.read, &span.copy, &wanted) {
                     let of_copy = self.read_once(copy, &wanted, None).await?;
                     attempt.away.extend(of_copy.away);
                     attempt.read = of_copy.read.or(attempt.read);
@@ -176,11 +176,11 @@ impl SpanReader {
                             let span = Arc::clone(span);
                             shared
                                 .tasks
-                                .spawn(async move { reading.find_out(&span, &attempt.missing).await });
+                                .spawn(async move { reading.check_if_moved(&span, &attempt.missing).await });
                         }
                         return Ok(Some(pieces));
                     }
-                    Err(_) if self.find_out(span, &attempt.missing).await? => return Ok(None),
+                    Err(_) if self.check_if_moved(span, &attempt.missing).await? => return Ok(None),
                     // The lookup returned tickets that were missing or had expired, so retry.
                     Err(_) if self.tickets(span) != shown && started.elapsed() < self.patience => continue,
                     Err(missing) => (self.name_disks(span, missing), attempt.away),
@@ -211,7 +211,7 @@ impl SpanReader {
     ///
     /// # Errors
     /// Fails if the cluster no longer admits this client, in which case no block service would reply either.
-    async fn find_out(&self, span: &StoredSpan, missing: &[BadBlock]) -> Result<bool> {
+    async fn check_if_moved(&self, span: &StoredSpan, missing: &[BadBlock]) -> Result<bool> {
         let Body::Blocks { blocks, .. } = &span.body else { return Ok(false) };
         let page = match self.client.span_page(self.file, span.offset).await {
             Ok(page) => page.spans,
@@ -237,7 +237,7 @@ impl SpanReader {
 
     fn name_disks(&self, span: &StoredSpan, message: String) -> String {
         let Body::Blocks { blocks, .. } = &span.body else { return message };
-        self.client.shared.map_at_hand().name_disks(message, blocks.iter().map(|block| block.service))
+        self.client.shared.cached_map().name_disks(message, blocks.iter().map(|block| block.service))
     }
 
     fn tickets(&self, span: &StoredSpan) -> Vec<pb::Ticket> {
@@ -255,23 +255,26 @@ impl SpanReader {
     async fn read_once(
         &self,
         span: &Arc<StoredSpan>,
-        wanted: &Wanted,
+        wanted: &SpanReadTarget,
         late: Option<BlockServiceId>,
-    ) -> Result<Attempt> {
+    ) -> Result<SpanReadAttempt> {
         let shared = &self.client.shared;
-        let _turn = shared.read_limit.turn().await;
+        let _turn = shared.read_limit.acquire().await;
         let known = shared.standing();
         let turn = shared.turn();
         let standing = |service| if late == Some(service) { Standing::Slow } else { known(service) };
         let crowded = self.crowded(span, wanted, standing);
         let standing = |service| if crowded.contains(&service) { Standing::Slow } else { standing(service) };
         let mut machine = match wanted.clone() {
-            Wanted::Bytes(range) => ReadSpan::new(span.clone(), range, standing, turn),
-            Wanted::Block(index, stripes) => ReadSpan::block(span.clone(), index, stripes, standing, turn),
+            SpanReadTarget::Bytes(range) => ReadSpan::new(span.clone(), range, standing, turn),
+            SpanReadTarget::Block(index, stripes) => {
+                ReadSpan::block(span.clone(), index, stripes, standing, turn)
+            }
         };
-        let mut told = Told { listener: self.listener.as_deref(), span: span.offset, fetches: Vec::new() };
+        let mut told =
+            FetchRecorder { listener: self.listener.as_deref(), span: span.offset, fetches: Vec::new() };
         let mut events = FuturesUnordered::new();
-        let mut watch = Watch::new(shared);
+        let mut watch = FetchMonitor::new(shared);
         // A span in a bucket is a single object, so there is no other block to hedge with.
         let hedges = shared.options.hedge && span.storage_class != CLASS_CLOUD;
         let mut away = Vec::new();
@@ -290,9 +293,11 @@ impl SpanReader {
                 Some(ReadStep::Done(bytes)) => {
                     self.note_late(told.still_late());
                     shared.counters.reconstructions.add(machine.has_reconstructed().into());
-                    return Ok(Attempt { read: Ok(bytes), away, missing });
+                    return Ok(SpanReadAttempt { read: Ok(bytes), away, missing });
                 }
-                Some(ReadStep::Lost(words)) => return Ok(Attempt { read: Err(words), away, missing }),
+                Some(ReadStep::Lost(words)) => {
+                    return Ok(SpanReadAttempt { read: Err(words), away, missing });
+                }
                 None => tokio::select! {
                     biased;
                     next = events.next() => {
@@ -348,7 +353,7 @@ impl SpanReader {
     }
 }
 
-impl Told<'_> {
+impl FetchRecorder<'_> {
     fn began(&mut self, fetch: Fetch) {
         self.fetches.push((fetch, Instant::now(), false));
     }
@@ -372,7 +377,7 @@ impl Told<'_> {
             Err(FetchFailure::Damaged(Damage::Corrupt)) => FetchEnd::Corrupt,
             Err(FetchFailure::Refused(why) | FetchFailure::Unreachable(why)) => FetchEnd::Failed(why.clone()),
         };
-        self.tell(fetch, started, late, end);
+        self.record(fetch, started, late, end);
     }
 
     /// Marks a completed fetch as corrupt, because the bytes received differ from the bytes written.
@@ -387,10 +392,10 @@ impl Told<'_> {
         }
     }
 
-    fn tell(&self, fetch: Fetch, started: Instant, late: bool, end: FetchEnd) {
+    fn record(&self, fetch: Fetch, started: Instant, late: bool, end: FetchEnd) {
         let Some(listener) = self.listener else { return };
         let mut fetches = listener.fetches.lock();
-        if fetches.len() < FETCHES_TOLD_MAX {
+        if fetches.len() < RECORDED_FETCHES_MAX {
             let Fetch { index, service, block, offset, length, .. } = fetch;
             let span = self.span;
             let took = started.elapsed();
@@ -400,10 +405,10 @@ impl Told<'_> {
     }
 }
 
-impl Drop for Told<'_> {
+impl Drop for FetchRecorder<'_> {
     fn drop(&mut self) {
         for (fetch, started, late) in std::mem::take(&mut self.fetches) {
-            self.tell(fetch, started, late, FetchEnd::GivenUp);
+            self.record(fetch, started, late, FetchEnd::GivenUp);
         }
     }
 }

@@ -19,8 +19,8 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::sleep;
 
 use crate::connection::sending::Race;
-use crate::connection::shared::Shared;
-use crate::contents::blocks_together::{Ended, Parcel};
+use crate::connection::shared::ClientShared;
+use crate::contents::blocks_together::{BlockBatch, BlockWriteResult};
 use crate::error::{ClientError, Refusal, Result};
 
 /// Maximum number of requests for replacement places, in case the places chosen by the leader no longer fit.
@@ -42,7 +42,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(4);
 
 pub(crate) struct SpanWriter {
-    pub shared: Arc<Shared>,
+    pub shared: Arc<ClientShared>,
     pub file: InodeId,
     pub cookie: u64,
     pub what: Arc<str>,
@@ -50,7 +50,7 @@ pub(crate) struct SpanWriter {
     pub offset: u64,
 }
 
-pub(crate) struct Written {
+pub(crate) struct WrittenSpan {
     pub proofs: Vec<Bytes>,
     pub encoded: Encoded,
     /// The services that could not be written to.
@@ -59,7 +59,7 @@ pub(crate) struct Written {
 
 /// How a span treats a host that is far behind.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum SlowHost {
+enum SlowHostHandling {
     Avoided,
     /// The host is used anyway, because the span would otherwise go to the bucket.
     Needed,
@@ -73,14 +73,14 @@ impl SpanWriter {
         mut machine: WriteSpan,
         mut encoded: Encoded,
         unsent: Vec<WriteBlock>,
-    ) -> Result<Written> {
-        let mut slow_host = SlowHost::Avoided;
+    ) -> Result<WrittenSpan> {
+        let mut slow_host = SlowHostHandling::Avoided;
         let mut outcome = self.write_all(&mut machine, &encoded, unsent, slow_host).await;
         let mut avoid = machine.avoid().map(|service| service.0).collect::<Vec<_>>();
         let mut returns = 0;
         for _ in 0..TRIES_MAX {
-            if slow_host == SlowHost::Avoided && machine.returns_to(&self.shared.suspect_disks()) {
-                slow_host = SlowHost::Needed;
+            if slow_host == SlowHostHandling::Avoided && machine.returns_to(&self.shared.suspect_disks()) {
+                slow_host = SlowHostHandling::Needed;
             }
             let Some(instead) = machine.instead().filter(|_| outcome.as_ref().is_err_and(lacks_disks)) else {
                 break;
@@ -101,7 +101,7 @@ impl SpanWriter {
             outcome = Box::pin(self.write_all(&mut machine, &encoded, Vec::new(), slow_host)).await;
             avoid.extend(machine.avoid().map(|service| service.0));
         }
-        Ok(Written { proofs: outcome?, encoded, avoid })
+        Ok(WrittenSpan { proofs: outcome?, encoded, avoid })
     }
 
     /// Abandons the span in progress, if there is one, and requests places for `encoded` instead.
@@ -141,15 +141,15 @@ impl SpanWriter {
         machine: &mut WriteSpan,
         encoded: &Encoded,
         mut unsent: Vec<WriteBlock>,
-        slow_host: SlowHost,
+        slow_host: SlowHostHandling,
     ) -> Result<Vec<Bytes>> {
-        let _turn = self.shared.write_limit.turn().await;
+        let _turn = self.shared.write_limit.acquire().await;
         let mut writing = FuturesUnordered::new();
         let mut look = pin!(sleep(LOOK_EVERY));
         machine.silent(self.shared.silent_disks());
         // Only the first span moves away from a slow host. An eden file can list only a limited number of
         // replaced blocks, and a long file needs them for failures.
-        let may_leave = self.offset == 0 && slow_host == SlowHost::Avoided;
+        let may_leave = self.offset == 0 && slow_host == SlowHostHandling::Avoided;
         let mut race = Race::new(&self.shared, encoded.layout);
         if may_leave {
             machine.slow(race.slow_disks());
@@ -194,7 +194,7 @@ impl SpanWriter {
                     let awaited = unsent.drain(..).filter(|block| machine.awaits(block));
                     for parcel in self.shared.parcels(awaited, encoded) {
                         let (abort, registration) = AbortHandle::new_pair();
-                        if let Parcel::Alone(block) = &parcel {
+                        if let BlockBatch::Alone(block) = &parcel {
                             race.begin(block);
                             alone.insert(block.index, abort);
                         }
@@ -263,7 +263,7 @@ impl SpanWriter {
         }
     }
 
-    fn ended(&self, machine: &mut WriteSpan, (block, result): Ended) {
+    fn ended(&self, machine: &mut WriteSpan, (block, result): BlockWriteResult) {
         match result {
             Ok(proof) => machine.written(block.index, block.attempt, proof),
             Err(why) if machine.awaits(&block) => {

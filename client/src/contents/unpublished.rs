@@ -14,7 +14,7 @@ use tokio::runtime::Handle;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::Client;
-use crate::connection::shared::Shared;
+use crate::connection::shared::ClientShared;
 use crate::error::{ClientError, Result};
 
 /// Number of shards that are contacted concurrently, so that an unresponsive shard does not delay the files
@@ -25,7 +25,7 @@ const SHARDS_IN_FLIGHT: usize = 16;
 /// they were left for another process to resume.
 #[derive(Debug)]
 pub(crate) struct Unpublished {
-    shared: Arc<Shared>,
+    shared: Arc<ClientShared>,
     shard: ShardId,
     files: BTreeMap<InodeId, u64>,
     left: bool,
@@ -37,7 +37,7 @@ impl Unpublished {
     /// Starts files on a shard, and returns a result for each operation. The request continues even if the
     /// writer is dropped, so that files which no longer have a writer are abandoned too.
     pub async fn begin(
-        shared: &Arc<Shared>,
+        shared: &Arc<ClientShared>,
         shard: ShardId,
         ops: Vec<write_op::Op>,
     ) -> Result<(Vec<pb::WriteResult>, Unpublished)> {
@@ -48,7 +48,7 @@ impl Unpublished {
 
     /// Like `begin`, for any write that starts files.
     pub async fn begun_by(
-        shared: &Arc<Shared>,
+        shared: &Arc<ClientShared>,
         shard: ShardId,
         write: BoxFuture<'static, Result<Vec<pb::WriteResult>>>,
     ) -> Result<(Vec<pb::WriteResult>, Unpublished)> {
@@ -71,14 +71,24 @@ impl Unpublished {
 
     /// Adopts a file that another writer has left. The caller extends the file's deadline with a request at
     /// the time `asked`.
-    pub fn again(shared: &Arc<Shared>, file: InodeId, cookie: u64, asked: Duration) -> Result<Unpublished> {
+    pub fn again(
+        shared: &Arc<ClientShared>,
+        file: InodeId,
+        cookie: u64,
+        asked: Duration,
+    ) -> Result<Unpublished> {
         let mut begun = Unpublished::of(shared, file, cookie, asked)?;
         begun.leave();
         Ok(begun)
     }
 
     /// Takes ownership of a file that was started before it got this writer.
-    pub fn of(shared: &Arc<Shared>, file: InodeId, cookie: u64, asked: Duration) -> Result<Unpublished> {
+    pub fn of(
+        shared: &Arc<ClientShared>,
+        file: InodeId,
+        cookie: u64,
+        asked: Duration,
+    ) -> Result<Unpublished> {
         let shared = shared.clone();
         let runtime = Handle::current();
         let files = BTreeMap::from([(file, cookie)]);
@@ -135,7 +145,7 @@ impl Client {
     }
 }
 
-impl Shared {
+impl ClientShared {
     /// Starts extending the deadlines of these files, so that they do not expire.
     fn keep(self: &Arc<Self>, files: &BTreeMap<InodeId, u64>, asked: Duration) -> Result<()> {
         let mut keeper = self.keeper.lock();
@@ -152,7 +162,7 @@ impl Shared {
     }
 
     /// Extends the deadlines of a batch of files. Extensions that get no reply are retried later.
-    async fn push_out(self: &Arc<Self>, (shard, files): Batch) {
+    async fn extend_deadlines(self: &Arc<Self>, (shard, files): Batch) {
         let asked = self.elapsed();
         let extend = |&(file, cookie): &(InodeId, u64)| {
             write_op::Op::ExtendEden(pb::ExtendEden {
@@ -171,7 +181,7 @@ impl Shared {
         };
         for ((file, _), result) in files.into_iter().zip(results) {
             match result.result {
-                Some(write_result::Result::Error(error)) if is_for_good(&error) => {
+                Some(write_result::Result::Error(error)) if is_permanent(&error) => {
                     // The file has been published or abandoned in the meantime, possibly so recently that its
                     // writer has not received the reply yet.
                     if self.keeper.lock().forget(file) {
@@ -195,10 +205,10 @@ impl Shared {
 }
 
 /// Extends the deadlines of unpublished files for as long as the client exists.
-async fn keep(shared: Weak<Shared>) {
+async fn keep(shared: Weak<ClientShared>) {
     while let Some(client) = shared.upgrade() {
         let due = client.keeper.lock().due(client.elapsed());
-        stream::iter(due).for_each_concurrent(SHARDS_IN_FLIGHT, |batch| client.push_out(batch)).await;
+        stream::iter(due).for_each_concurrent(SHARDS_IN_FLIGHT, |batch| client.extend_deadlines(batch)).await;
         let now = client.elapsed();
         // A file that starts after this point is not due before `next`.
         let next = client.keeper.lock().next().unwrap_or(now + KEEP_AFTER);
@@ -208,7 +218,7 @@ async fn keep(shared: Weak<Shared>) {
 }
 
 /// Returns whether the error is permanent, so that a retry would not help.
-fn is_for_good(error: &pb::Error) -> bool {
+fn is_permanent(error: &pb::Error) -> bool {
     ShardError::from_code(error.code)
         .is_none_or(|code| code.retry() == Retry::Never && code != ShardError::NoSpace)
 }

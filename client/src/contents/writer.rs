@@ -20,13 +20,13 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 
 use crate::connection::lease::Fence;
 use crate::contents::buffers;
-use crate::contents::eden::{EdenFile, Overlap, Prepared, Spare};
-use crate::contents::local_file::{Found, blocking, read_span};
+use crate::contents::eden::{EdenFile, Overlap, PreparedSpan, SpareBuffers};
+use crate::contents::local_file::{SpanContent, blocking, read_span};
 use crate::contents::writer::compose::Composer;
 use crate::error::{ClientError, Result};
 use crate::internal::Internal;
 use crate::names::by_path::{check_name, file_attributes, link_reply, optional};
-use crate::names::more_attributes::More;
+use crate::names::more_attributes::ExtraAttributes;
 use crate::totals::quota::Claim;
 use crate::types::{CreateOptions, MoreAttributes, Published, Replace};
 use crate::{Client, Directory};
@@ -60,7 +60,7 @@ pub struct FileWriter {
     what: Arc<str>,
     options: CreateOptions,
     buffer: BytesMut,
-    spare: Spare,
+    spare: SpareBuffers,
     eden: EdenFile,
     composer: Composer,
     claim: Claim,
@@ -96,7 +96,7 @@ impl FileWriter {
             what,
             options: options.clone(),
             buffer: BytesMut::new(),
-            spare: Spare::default(),
+            spare: SpareBuffers::default(),
             eden,
             composer: Composer::default(),
             claim: Claim::none(&directory.client),
@@ -157,7 +157,7 @@ impl FileWriter {
     }
 
     /// Returns how many more bytes fit in the span being filled.
-    fn room(&self) -> usize {
+    fn span_bytes_left(&self) -> usize {
         self.span_max() - self.buffer.len()
     }
 
@@ -185,7 +185,7 @@ impl FileWriter {
         let own = self.eden.size() + filled as u64;
         let guessed = if own < LONG_FILE_BYTES { filled * 2 } else { span_max };
         let to_come = if expected >= more { expected } else { guessed.max(more) };
-        let size = filled + to_come.max(BUFFER_BYTES_MIN).min(self.room());
+        let size = filled + to_come.max(BUFFER_BYTES_MIN).min(self.span_bytes_left());
         let capacity = self.padded(size);
         let mut buffer = buffers::take(capacity).unwrap_or_else(|| BytesMut::with_capacity(capacity));
         buffer.clear();
@@ -211,7 +211,7 @@ impl FileWriter {
             let mut data = data;
             while !data.is_empty() {
                 self.flush_if_full().await?;
-                let step = data.len().min(self.room());
+                let step = data.len().min(self.span_bytes_left());
                 self.reserve(step);
                 self.buffer.put_slice(&data[..step]);
                 data.advance(step);
@@ -223,7 +223,7 @@ impl FileWriter {
     /// Appends the result of one read from `input`. Returns false at the end of the input.
     async fn read_from(&mut self, input: &mut (dyn AsyncRead + Unpin + Send)) -> Result<bool> {
         self.flush_if_full().await?;
-        let step = READ_BYTES.min(self.room());
+        let step = READ_BYTES.min(self.span_bytes_left());
         self.reserve(step);
         let mut limited = (&mut self.buffer).limit(step);
         let read = input.read_buf(&mut limited).await;
@@ -292,7 +292,7 @@ impl FileWriter {
 
     async fn flush_if_full(&mut self) -> Result<()> {
         self.check_room(0)?;
-        if self.room() > 0 { Ok(()) } else { self.flush().await }
+        if self.span_bytes_left() > 0 { Ok(()) } else { self.flush().await }
     }
 
     async fn flush(&mut self) -> Result<()> {
@@ -306,17 +306,18 @@ impl FileWriter {
         Ok(())
     }
 
-    async fn prepare(&mut self, span: BytesMut) -> Result<Prepared> {
+    async fn prepare(&mut self, span: BytesMut) -> Result<PreparedSpan> {
         let rules = self.directory.rules.clone();
         if (self.inline_bytes_max() + 1..=rules.inline_bytes_max() as usize).contains(&span.len()) {
             let storage = rules.never_inline(span.len() as u32).map_err(ClientError::protocol)?;
-            return Prepared::blocks(span, storage, &mut self.spare);
+            return PreparedSpan::blocks(span, storage, &mut self.spare);
         }
         if span.len() <= ENCODE_HERE_MAX {
-            return Prepared::new(span, &rules, &mut self.spare);
+            return PreparedSpan::new(span, &rules, &mut self.spare);
         }
         let mut spare = std::mem::take(&mut self.spare);
-        let (prepared, spare) = blocking(move || (Prepared::new(span, &rules, &mut spare), spare)).await?;
+        let (prepared, spare) =
+            blocking(move || (PreparedSpan::new(span, &rules, &mut spare), spare)).await?;
         self.spare = spare;
         prepared
     }
@@ -355,7 +356,7 @@ impl FileWriter {
             loop {
                 self.failed = true;
                 let coded;
-                (coded, source) = self.read_and_code(source).await?;
+                (coded, source) = self.read_and_encode(source).await?;
                 let is_last = match coded {
                     Coded::Span(span) => {
                         self.admit(self.written() + span.sum().length).await?;
@@ -377,7 +378,7 @@ impl FileWriter {
     }
 
     /// Fills the current span from `source` and encodes it, on a blocking thread.
-    async fn read_and_code(&mut self, mut source: File) -> Result<(Coded, File)> {
+    async fn read_and_encode(&mut self, mut source: File) -> Result<(Coded, File)> {
         let size = self.span_max();
         let expected = self.options.size_hint.map_or(0, |all| all.saturating_sub(self.written()));
         let expected = usize::try_from(expected).unwrap_or(size).clamp(BUFFER_BYTES_MIN.min(size), size);
@@ -396,13 +397,13 @@ impl FileWriter {
         let work = move || {
             let coded = match read_span(&mut source, &mut span, filled, size) {
                 Err(error) => Err(ClientError::local(format_args!("input of {what}"), error)),
-                Ok(Found::Hole) => {
+                Ok(SpanContent::Hole) => {
                     spare.data.push(span);
-                    Prepared::zeros(size).map(Coded::Span)
+                    PreparedSpan::zeros(size).map(Coded::Span)
                 }
                 // A span that is not full is the last span, and is written by the normal finishing code.
-                Ok(Found::Bytes) if span.len() < size => Ok(Coded::End(span)),
-                Ok(Found::Bytes) => Prepared::new(span, &rules, &mut spare).map(Coded::Span),
+                Ok(SpanContent::Bytes) if span.len() < size => Ok(Coded::End(span)),
+                Ok(SpanContent::Bytes) => PreparedSpan::new(span, &rules, &mut spare).map(Coded::Span),
             };
             (coded, spare, source)
         };
@@ -413,7 +414,7 @@ impl FileWriter {
 }
 
 enum Coded {
-    Span(Prepared),
+    Span(PreparedSpan),
     End(BytesMut),
 }
 
@@ -432,14 +433,14 @@ impl Client {
             check_name(&name, &what)?;
             let attributes = file_attributes(&CreateOptions::default());
             let mut eden = EdenFile::new(&parent, what, attributes);
-            let mut spare = Spare::default();
+            let mut spare = SpareBuffers::default();
             let world = &b" world"[..];
             let in_blocks =
                 parent.rules.smallest_in_blocks(world.len() as u32).map_err(ClientError::protocol)?;
             let spans = [
-                Prepared::inline(Bytes::from_static(b"hello,")),
-                Prepared::blocks(BytesMut::from(world), in_blocks, &mut spare)?,
-                Prepared::zeros(10)?,
+                PreparedSpan::inline(Bytes::from_static(b"hello,")),
+                PreparedSpan::blocks(BytesMut::from(world), in_blocks, &mut spare)?,
+                PreparedSpan::zeros(10)?,
             ];
             for span in spans {
                 eden.push(span, &mut spare).await?;
@@ -491,7 +492,7 @@ impl Directory {
         name: Bytes,
         contents: Bytes,
         options: &CreateOptions,
-        more: More,
+        more: ExtraAttributes,
         fence: Option<&Fence>,
     ) -> Result<Published> {
         let what = self.what(&name);
@@ -500,7 +501,7 @@ impl Directory {
         let op = pb::PutSmall { more: more.with_name, ..self.put_small(name, contents, options) };
         let result = self.client.shared.write_fenced(self.inode, write_op::Op::PutSmall(op), fence).await?;
         let published = published(result, sum, &what)?;
-        let given = self.client.give_afterwards(published.inode, more.afterwards).await;
+        let given = self.client.set_deferred_attributes(published.inode, more.afterwards).await;
         given.map(|()| published).map_err(|error| error.on(what))
     }
 }

@@ -14,8 +14,8 @@ use crate::connection::call::UPGRADE_TIMEOUT;
 use crate::error::{ClientError, Refusal, Result};
 use crate::names::listing::Listing;
 use crate::names::locked_keys::has_object_lock;
-use crate::names::path::Path;
-use crate::names::walk::{Start, Walked, Want};
+use crate::names::path::ParsedPath;
+use crate::names::walk::{PathWalkOptions, WalkOutcome, WalkStart};
 use crate::types::{
     AttributeChanges, CreateOptions, DirectoryPolicies, ListOptions, Metadata, MoreAttributes, NewAttributes,
     Policies, PolicyKind,
@@ -144,7 +144,7 @@ impl Client {
         Ok(self.at(Time::ZERO).directory(path).await?.directory)
     }
 
-    pub(crate) fn directory_of(&self, walked: Walked, what: &str, text: String) -> Result<Directory> {
+    pub(crate) fn directory_of(&self, walked: WalkOutcome, what: &str, text: String) -> Result<Directory> {
         check_directory(walked.inode, &what)?;
         if walked.attributes.is_none() {
             return Err(ClientError::not_found(what));
@@ -155,12 +155,12 @@ impl Client {
     /// The directory a path's last name is in, and that name.
     pub(crate) fn parent_of<'a>(&'a self, path: &'a [u8]) -> BoxFuture<'a, Result<(Directory, Bytes)>> {
         Box::pin(async move {
-            let path = Path::parse(path)?;
+            let path = ParsedPath::parse(path)?;
             let what = path.to_string();
             let (parent, name) = path.split().ok_or_else(|| ClientError::of(ShardError::IsDirectory, "/"))?;
             let text = parent.to_string();
-            let want = Want { attributes: true, follow: true, ..Want::default() };
-            let walked = self.walk(&Start::root(), parent, want, &what).await?;
+            let want = PathWalkOptions { attributes: true, follow: true, ..PathWalkOptions::default() };
+            let walked = self.walk(&WalkStart::root(), parent, want, &what).await?;
             Ok((self.directory_of(walked, &what, text)?, name))
         })
     }
@@ -203,14 +203,19 @@ impl Client {
         new: Missing,
     ) -> BoxFuture<'a, Result<InodeId>> {
         Box::pin(async move {
-            let path = Path::parse(path)?;
+            let path = ParsedPath::parse(path)?;
             let what = path.to_string();
             let inherits = matches!(new, Missing::Inherited { .. });
             // Try again if another client has made or removed some of them meanwhile.
             let mut again = 2 * path.names.len();
             loop {
-                let want = Want { follow: true, as_far: true, attributes: inherits, ..Want::default() };
-                let walked = self.walk(&Start::root(), path.clone(), want, &what).await?;
+                let want = PathWalkOptions {
+                    follow: true,
+                    allow_missing: true,
+                    attributes: inherits,
+                    ..PathWalkOptions::default()
+                };
+                let walked = self.walk(&WalkStart::root(), path.clone(), want, &what).await?;
                 if walked.rest.is_empty() {
                     return if walked.inode.is_directory() {
                         Ok(walked.inode)
@@ -234,8 +239,8 @@ impl Client {
     }
 
     /// Makes the directories that a walk has missed. Returns the last.
-    async fn mkdir_rest(&self, walked: Walked, new: Missing, what: &str) -> Result<InodeId> {
-        let Walked { inode, rest: names, policies, attributes, .. } = walked;
+    async fn mkdir_rest(&self, walked: WalkOutcome, new: Missing, what: &str) -> Result<InodeId> {
+        let WalkOutcome { inode, rest: names, policies, attributes, .. } = walked;
         let above = match (new, attributes) {
             (Missing::Given(_), _) => Permissions::default(),
             (_, Some(found)) => Metadata::from_wire(inode, found)?.permissions(),
@@ -264,7 +269,7 @@ impl Client {
         if placing == pb::Placing::Stays {
             let pb::MkdirPath { parent, names, on_the_way, attributes } = op.clone();
             let op = pb::LocalMkdir { parent, names, on_the_way, attributes, more: None };
-            if let Some(made) = self.mkdir_alone(op, what).await? {
+            if let Some(made) = self.mkdir_single_shard(op, what).await? {
                 return Ok(made.inode);
             }
         }
@@ -277,25 +282,25 @@ impl Client {
 
     /// Removes an empty directory. Returns when it died.
     pub async fn rmdir(&self, path: impl AsRef<[u8]>) -> Result<Time> {
-        let path = Path::parse(path.as_ref())?;
+        let path = ParsedPath::parse(path.as_ref())?;
         let what = path.to_string();
         if path.names.is_empty() {
             return Err(ClientError::of(ShardError::IsRoot, what));
         }
-        self.rmdir_from(&Start::root(), path, &what).await
+        self.rmdir_from(&WalkStart::root(), path, &what).await
     }
 
     pub(crate) fn rmdir_from<'a>(
         &'a self,
-        start: &'a Start,
-        path: Path,
+        start: &'a WalkStart,
+        path: ParsedPath,
         what: &'a str,
     ) -> BoxFuture<'a, Result<Time>> {
         Box::pin(async move {
             let name = path.names.last().cloned().unwrap_or_default();
             let mut again = true;
             loop {
-                let walked = self.walk(start, path.clone(), Want::default(), what).await?;
+                let walked = self.walk(start, path.clone(), PathWalkOptions::default(), what).await?;
                 check_directory(walked.inode, &what)?;
                 if has_object_lock(&walked.policies) {
                     self.check_may_remove(walked.inode, what).await?;
@@ -304,7 +309,7 @@ impl Client {
                 let name = name.clone();
                 let target = walked.inode.0;
                 let op = write_op::Op::LocalRmdir(pb::LocalRmdir { parent, name: name.clone(), target });
-                let removed = match self.alone((walked.directory, walked.inode), op).await? {
+                let removed = match self.write_single_shard((walked.directory, walked.inode), op).await? {
                     Some(result) => done_at(result, &what),
                     None => {
                         let reply = self.shared.transact(pb::Rmdir { parent, name, target }, what).await;
@@ -338,11 +343,11 @@ impl Client {
 
     /// Removes a file or link; its entry moves to the dead map.
     pub async fn unlink(&self, path: impl AsRef<[u8]>) -> Result<()> {
-        let path = Path::parse(path.as_ref())?;
+        let path = ParsedPath::parse(path.as_ref())?;
         let what = path.to_string();
         let (parent, name) = path.split().ok_or_else(|| ClientError::of(ShardError::IsDirectory, "/"))?;
-        let want = Want { follow: true, ..Want::default() };
-        let walked = self.walk(&Start::root(), parent, want, &what).await?;
+        let want = PathWalkOptions { follow: true, ..PathWalkOptions::default() };
+        let walked = self.walk(&WalkStart::root(), parent, want, &what).await?;
         check_directory(walked.inode, &what)?;
         let op = pb::Unlink { directory: walked.inode.0, name, expected: 0, ..Default::default() };
         done(self.shared.write_one(walked.inode, write_op::Op::Unlink(op)).await?, &what)
@@ -354,7 +359,7 @@ impl Client {
     }
 
     /// What the link says to which a walk with spans has led.
-    pub(crate) async fn read_walked_link(&self, walked: Walked, what: &str) -> Result<Bytes> {
+    pub(crate) async fn read_walked_link(&self, walked: WalkOutcome, what: &str) -> Result<Bytes> {
         if !walked.inode.is_symlink() {
             return Err(ClientError::refused(Refusal::Invalid, "not a symbolic link", what));
         }
@@ -455,10 +460,10 @@ impl Client {
 
     /// The policies of a directory: its own, and those that apply there.
     pub async fn policies(&self, path: impl AsRef<[u8]>) -> Result<DirectoryPolicies> {
-        let path = Path::parse(path.as_ref())?;
+        let path = ParsedPath::parse(path.as_ref())?;
         let what = path.to_string();
-        let want = Want { attributes: true, follow: true, ..Want::default() };
-        let resolved = self.walk(&Start::root(), path, want, &what).await?.resolved(self, &what)?;
+        let want = PathWalkOptions { attributes: true, follow: true, ..PathWalkOptions::default() };
+        let resolved = self.walk(&WalkStart::root(), path, want, &what).await?.resolved(self, &what)?;
         let own =
             resolved.metadata.policies.ok_or_else(|| ClientError::of(ShardError::NotDirectory, what))?;
         Ok(DirectoryPolicies { own, effective: resolved.policies })

@@ -15,11 +15,11 @@ use crate::names::by_path::{
     DIRECTORY_MODE, attributes_or, check_directory, check_name, done, done_at, file_attributes, link_reply,
 };
 use crate::names::listing::Listing;
-use crate::names::locked_keys::{Leaving, has_object_lock};
-use crate::names::more_attributes::More;
-use crate::names::path::Path;
-use crate::names::rename::{NewParent, RenameWords};
-use crate::names::walk::Start;
+use crate::names::locked_keys::{DepartingEntry, has_object_lock};
+use crate::names::more_attributes::ExtraAttributes;
+use crate::names::path::ParsedPath;
+use crate::names::rename::{NewParent, RenamePaths};
+use crate::names::walk::WalkStart;
 use crate::types::{
     CreateOptions, ListOptions, Made, MoreAttributes, Moved, NewAttributes, Policies, Replace, Resolved,
 };
@@ -56,7 +56,7 @@ impl Client {
         check_directory(directory, &path)?;
         let policies = self.with_defaults(policies);
         let rules = Rules::new(&policies).map_err(ClientError::protocol)?;
-        let rules = Arc::new(rules.with_cloud_on_disks(self.shared.map_at_hand().has_cloud_on_disks));
+        let rules = Arc::new(rules.with_cloud_on_disks(self.shared.cached_map().has_cloud_on_disks));
         let policies = Arc::new(policies);
         Ok(Directory { client: self.clone(), inode: directory, policies, rules, text: path.into() })
     }
@@ -64,14 +64,14 @@ impl Client {
     /// Fills in the policies that are unset, as the cluster's drives are now. They stay defaults: their
     /// layouts go on following the drives.
     pub fn with_defaults(&self, policies: Policies) -> Policies {
-        policy::complete(policies, self.shared.map_at_hand().layouts.as_ref())
+        policy::complete(policies, self.shared.cached_map().layouts.as_ref())
     }
 }
 
 /// # Names
 impl Directory {
-    pub(crate) fn start(&self) -> Start {
-        Start { inode: self.inode, policies: (*self.policies).clone() }
+    pub(crate) fn start(&self) -> WalkStart {
+        WalkStart { inode: self.inode, policies: (*self.policies).clone() }
     }
 
     /// The path of a name in it, for messages. If the path is too long, this is its end after an ellipsis.
@@ -154,7 +154,7 @@ impl Directory {
             let (name, what) = self.checked(name)?;
             let _claim = self.admit(&name, 0).await?;
             let attributes = Some(attributes_or(attributes.as_ref(), DIRECTORY_MODE));
-            let More { mut with_name, mut afterwards } = self.client.more(more, false);
+            let ExtraAttributes { mut with_name, mut afterwards } = self.client.more(more, false);
             if is_scratch {
                 with_name.get_or_insert_default().scratch = true;
             }
@@ -167,7 +167,7 @@ impl Directory {
                     let names = vec![name.clone()];
                     let more = more.clone();
                     let op = pb::LocalMkdir { parent, names, attributes, more, ..pb::LocalMkdir::default() };
-                    if let Some(made) = self.client.mkdir_alone(op, &what).await? {
+                    if let Some(made) = self.client.mkdir_single_shard(op, &what).await? {
                         break made;
                     }
                 }
@@ -185,7 +185,10 @@ impl Directory {
                 }
             };
             self.client.shared.note_own_directory(made.inode);
-            self.client.give_afterwards(made.inode, afterwards).await.map_err(|error| error.on(&what))?;
+            self.client
+                .set_deferred_attributes(made.inode, afterwards)
+                .await
+                .map_err(|error| error.on(&what))?;
             Ok(made)
         })
     }
@@ -193,7 +196,7 @@ impl Directory {
     /// Removes an empty directory. Returns when it was deleted.
     pub async fn rmdir(&self, name: impl AsRef<[u8]>) -> Result<Time> {
         let what = self.what(name.as_ref());
-        let path = Path::default().join(check_name(name.as_ref(), &what)?);
+        let path = ParsedPath::default().join(check_name(name.as_ref(), &what)?);
         self.client.rmdir_from(&self.start(), path, &what).await
     }
 
@@ -269,18 +272,19 @@ impl Directory {
     ) -> Result<Moved> {
         let (old, from_text) = self.checked(from.as_ref())?;
         let (new, to_text) = directory.checked(to.as_ref())?;
-        let words = RenameWords { from: &from_text, to: &to_text };
+        let words = RenamePaths { from: &from_text, to: &to_text };
         // Under `object-lock`, the look-up must tell whether it is a directory.
         if self.inode == directory.inode && !has_object_lock(&self.policies) {
             if let Some(inode) = known {
-                let leaving = Leaving { parent: self.inode, name: &old, inode, policies: &self.policies };
+                let leaving =
+                    DepartingEntry { parent: self.inode, name: &old, inode, policies: &self.policies };
                 self.client.check_expiry_stays(leaving, (self.inode, &new), &from_text).await?;
             }
             return self.client.rename_within(self.inode, old, new, replace, words).await;
         }
         // The coordinator may refuse a directory because of where it has moved since.
         let known = known.filter(|known| !known.is_directory());
-        let path = Path::default().join(&old);
+        let path = ParsedPath::default().join(&old);
         let new = (NewParent::Is(directory.clone()), new);
         self.client.rename_from(&self.start(), (path, old, known), new, replace, words).await
     }
@@ -294,8 +298,8 @@ impl Directory {
     ) -> Result<()> {
         let one_text = self.what(name.as_ref());
         let other_text = directory.what(other.as_ref());
-        let one = Path::default().join(check_name(name.as_ref(), &one_text)?);
-        let other = Path::default().join(check_name(other.as_ref(), &other_text)?);
+        let one = ParsedPath::default().join(check_name(name.as_ref(), &one_text)?);
+        let other = ParsedPath::default().join(check_name(other.as_ref(), &other_text)?);
         let start = self.start();
         let other_start = directory.start();
         let second = (&other_start, other, &other_text[..]);

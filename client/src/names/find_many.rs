@@ -9,8 +9,8 @@ use eggs_proto::{InodeId, Time};
 use futures_util::{StreamExt, stream};
 
 use crate::error::{ClientError, Result};
-use crate::names::path::Path;
-use crate::names::walk::Want;
+use crate::names::path::ParsedPath;
+use crate::names::walk::PathWalkOptions;
 use crate::types::ListOptions;
 use crate::{Client, View};
 
@@ -39,7 +39,7 @@ impl View {
         let mut answers: Vec<Option<Result<InodeId>>> = paths.iter().map(|_| None).collect();
         let mut directories = BTreeMap::<Vec<Bytes>, Names>::new();
         for (n, path) in paths.iter().enumerate() {
-            match Path::parse(path.as_ref()).map(Path::split) {
+            match ParsedPath::parse(path.as_ref()).map(ParsedPath::split) {
                 Ok(Some((parent, name))) => directories.entry(parent.names).or_default().push((name, n)),
                 Ok(None) => answers[n] = Some(Ok(InodeId::ROOT)),
                 Err(error) => answers[n] = Some(Err(error)),
@@ -47,7 +47,7 @@ impl View {
         }
         directories.retain(|_, names| names.len() >= LIST_FROM);
         let listings =
-            directories.into_iter().map(|(parent, names)| self.find_in(Path { names: parent }, names));
+            directories.into_iter().map(|(parent, names)| self.find_in(ParsedPath { names: parent }, names));
         let mut listings = stream::iter(listings.collect::<Vec<_>>()).buffer_unordered(IN_FLIGHT);
         while let Some(found) = listings.next().await {
             found.into_iter().for_each(|(n, inode)| answers[n] = Some(Ok(inode)));
@@ -64,15 +64,15 @@ impl View {
     }
 
     async fn follow(&self, path: &[u8]) -> Result<InodeId> {
-        let want = Want { follow: true, ..Want::default() };
-        Ok(self.find(Path::parse(path)?, want).await?.0.inode)
+        let want = PathWalkOptions { follow: true, ..PathWalkOptions::default() };
+        Ok(self.find(ParsedPath::parse(path)?, want).await?.0.inode)
     }
 
     /// What of the names is in a directory's listing, as far as it is worth reading.
-    async fn find_in(&self, directory: Path, mut names: Names) -> Vec<(usize, InodeId)> {
+    async fn find_in(&self, directory: ParsedPath, mut names: Names) -> Vec<(usize, InodeId)> {
         names.sort_unstable();
         let mut found = Vec::new();
-        let want = Want { follow: true, ..Want::default() };
+        let want = PathWalkOptions { follow: true, ..PathWalkOptions::default() };
         let Ok((directory, _)) = self.find(directory, want).await else { return found };
         let mut names = names.into_iter().peekable();
         while let Some((next, _)) = names.peek() {

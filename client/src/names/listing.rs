@@ -13,10 +13,10 @@ use futures_util::{StreamExt, stream};
 use crate::Client;
 use crate::error::{ClientError, NOT_KEPT, Refusal, Result, if_found};
 use crate::names::changed::SomeNames;
-use crate::names::locked::{Fate, Moves};
-use crate::names::path::Path;
+use crate::names::locked::{LockedNameState, MoveOutcomes};
+use crate::names::path::ParsedPath;
 use crate::names::removals::Removals;
-use crate::names::walk::{Start, Want};
+use crate::names::walk::{PathWalkOptions, WalkStart};
 use crate::types::{Entry, ListOptions, Metadata};
 
 /// A directory listing. Entries are sorted bytewise by name. In the dead map, the dead entries of one name
@@ -31,7 +31,7 @@ pub struct Listing {
     after_died_at: u64,
     ready: VecDeque<Entry>,
     ended: bool,
-    locked_are_there: bool,
+    assume_locked_present: bool,
     only_near: bool,
     only_settled: bool,
     keeps_links: bool,
@@ -51,7 +51,7 @@ pub struct Listing {
 
 /// A directory entry plus internal details, such as the previous and next name of its inode if it was moved.
 #[derive(Debug)]
-pub(crate) struct Listed {
+pub(crate) struct DetailedEntry {
     pub entry: Entry,
     pub came_from: Option<pb::OtherName>,
     pub went_to: Option<pb::OtherName>,
@@ -79,7 +79,7 @@ impl Listing {
             after_died_at,
             ready: VecDeque::new(),
             ended: false,
-            locked_are_there: false,
+            assume_locked_present: false,
             only_near: false,
             only_settled: false,
             keeps_links: false,
@@ -102,8 +102,8 @@ impl Listing {
 
     /// Treats names that are locked by a move as present, without querying the outcome of the move.
     #[must_use]
-    pub(crate) fn with_what_is_locked(self) -> Listing {
-        Listing { locked_are_there: true, ..self }
+    pub(crate) fn with_locked_names(self) -> Listing {
+        Listing { assume_locked_present: true, ..self }
     }
 
     /// Fills in [`Entry::metadata`] only for inodes of the directory's own shard, which needs no extra
@@ -176,7 +176,7 @@ impl Listing {
     #[doc(hidden)]
     pub fn into_listed_ahead(self) -> Vec<(InodeId, Vec<Entry>)> {
         let complete = |entry| {
-            let Listed { entry, locked_by, .. } = listed(entry).ok()?;
+            let DetailedEntry { entry, locked_by, .. } = listed(entry).ok()?;
             (locked_by == 0).then_some(Entry { target: entry.metadata.as_ref()?.inode, ..entry })
         };
         let whole = |pb::ListedAhead { directory, entries }| {
@@ -223,7 +223,7 @@ impl Listing {
         })
     }
 
-    async fn next_listed(&mut self) -> Result<Option<Vec<Listed>>> {
+    async fn next_listed(&mut self) -> Result<Option<Vec<DetailedEntry>>> {
         while !self.ended {
             let page = self.fetch().await?;
             if !page.is_empty() {
@@ -280,7 +280,7 @@ impl Listing {
         Err(ClientError::refused(Refusal::Other, reason, &self.what))
     }
 
-    async fn fetch(&mut self) -> Result<Vec<Listed>> {
+    async fn fetch(&mut self) -> Result<Vec<DetailedEntry>> {
         let after = self.after_name.clone();
         let asked = Instant::now();
         let mut page = self.fetch_listed().await;
@@ -292,14 +292,18 @@ impl Listing {
                 page = self.fetch_listed().await;
             } else {
                 let targets = page.iter().flatten().map(|listed| listed.entry.target);
-                removals.have_found(self.directory, targets.filter(|target| target.is_directory()), asked);
+                removals.record_subdirectories(
+                    self.directory,
+                    targets.filter(|target| target.is_directory()),
+                    asked,
+                );
             }
         }
         page
     }
 
     /// Fetches the next page, which may be empty even if more pages follow.
-    pub(crate) fn fetch_listed(&mut self) -> BoxFuture<'_, Result<Vec<Listed>>> {
+    pub(crate) fn fetch_listed(&mut self) -> BoxFuture<'_, Result<Vec<DetailedEntry>>> {
         Box::pin(async move {
             let entries = self.next_entries().await?;
             let mut page = entries.into_iter().map(listed).collect::<Result<Vec<_>>>()?;
@@ -339,14 +343,14 @@ impl Listing {
                 reply.map_err(|error| ClientError::from_shard(&error, &self.what))
             };
             let mut reply = ask().await?;
-            if reply.may_lack_moves && !self.locked_are_there && !self.only_settled {
+            if reply.may_lack_moves && !self.assume_locked_present && !self.only_settled {
                 self.await_moves(&reply).await?;
                 reply = ask().await?;
             }
             if let Some(names) = &self.only {
                 names.extend_page(op.only.as_ref(), &mut reply);
             }
-            self.go_on(&reply)?;
+            self.advance_cursor(&reply)?;
             self.listed_ahead = std::mem::take(&mut reply.ahead);
             if let Some(first) = reply.unknown.first() {
                 let (count, known) = &mut self.unknown;
@@ -357,10 +361,10 @@ impl Listing {
             }
             let placeholders = reply.entries.iter().filter(|entry| entry.placeholder);
             self.placeholders = placeholders.map(|entry| InodeId(entry.target)).collect();
-            let mut moves = Moves::new(&self.client, self.options.at);
+            let mut moves = MoveOutcomes::new(&self.client, self.options.at);
             let mut page = Vec::with_capacity(reply.entries.len());
             for entry in reply.entries {
-                let entry = if entry.locked_by == 0 || self.locked_are_there {
+                let entry = if entry.locked_by == 0 || self.assume_locked_present {
                     Some(entry)
                 } else if self.only_settled {
                     Some(pb::Entry { attributes: None, ..entry })
@@ -384,7 +388,7 @@ impl Listing {
         let after = if self.after_name == prefix { Bytes::new() } else { self.after_name.clone() };
         let options = ListOptions { prefix, after, ..ListOptions::default() };
         let mut living =
-            Listing::new(&self.client, self.directory, options, self.what.clone()).with_what_is_locked();
+            Listing::new(&self.client, self.directory, options, self.what.clone()).with_locked_names();
         while !living.ended && (!page.more || living.after_name < last) {
             let page = match living.fetch_listed().await {
                 // A removed directory has only a dead map.
@@ -400,7 +404,7 @@ impl Listing {
 
     /// Records where the next page begins. Fails if the page makes no progress, because the listing would
     /// otherwise never end.
-    fn go_on(&mut self, reply: &pb::ListReply) -> Result<()> {
+    fn advance_cursor(&mut self, reply: &pb::ListReply) -> Result<()> {
         let place = |name, died_at| place(name, died_at, self.newest_first);
         let ordered =
             reply.entries.is_sorted_by(|a, b| place(&a.name, a.died_at) < place(&b.name, b.died_at));
@@ -423,15 +427,15 @@ impl Listing {
     }
 
     /// Resolves an entry that is locked by a move or an exchange. Returns `None` if the name does not exist.
-    async fn settled(&self, entry: pb::Entry, moves: &mut Moves) -> Result<Option<pb::Entry>> {
+    async fn settled(&self, entry: pb::Entry, moves: &mut MoveOutcomes) -> Result<Option<pb::Entry>> {
         let (target, created_at) = match moves.fate(&self.client, entry.locked_by).await? {
-            Some(Fate::There) => return Ok(Some(entry)),
-            Some(Fate::Gone) => return Ok(None),
-            Some(Fate::Leads(target, since)) => (target, since),
+            Some(LockedNameState::There) => return Ok(Some(entry)),
+            Some(LockedNameState::Gone) => return Ok(None),
+            Some(LockedNameState::Leads(target, since)) => (target, since),
             None => {
-                let path = Path { names: vec![entry.name.clone()] };
-                let want = Want { at: self.options.at, ..Want::default() };
-                let walked = self.client.walk(&Start::at(self.directory), path, want, &self.what).await;
+                let path = ParsedPath { names: vec![entry.name.clone()] };
+                let want = PathWalkOptions { at: self.options.at, ..PathWalkOptions::default() };
+                let walked = self.client.walk(&WalkStart::at(self.directory), path, want, &self.what).await;
                 let Some(walked) = if_found(walked)? else { return Ok(None) };
                 (walked.inode, walked.created_at)
             }
@@ -450,16 +454,18 @@ impl Listing {
     /// Fetches the attributes that are missing from the page: those of inodes on other shards and of
     /// exchanged entries. Also replaces the targets of living hard links with the versions that they point
     /// to.
-    async fn complete(&self, page: &mut [Listed]) -> Result<()> {
+    async fn complete(&self, page: &mut [DetailedEntry]) -> Result<()> {
         let keeps_links = self.keeps_links || self.options.dead;
-        let passes_links = !keeps_links && !self.only_settled && !self.locked_are_there;
+        let passes_links = !keeps_links && !self.only_settled && !self.assume_locked_present;
         let is_wanted = |target: InodeId| {
             (self.options.attributes && !self.only_near) || (passes_links && target.is_link())
         };
         let missing: Vec<(usize, InodeId)> = page
             .iter()
             .enumerate()
-            .filter_map(|(n, Listed { entry, .. })| entry.metadata.is_none().then_some((n, entry.target)))
+            .filter_map(|(n, DetailedEntry { entry, .. })| {
+                entry.metadata.is_none().then_some((n, entry.target))
+            })
             .filter(|(_, target)| is_wanted(*target))
             .collect();
         let then = &self.client.at(self.options.at);
@@ -471,7 +477,7 @@ impl Listing {
             let is_foreign = metadata.as_ref().is_err_and(ClientError::is_outside_grants);
             page[n].entry.metadata = if is_foreign { None } else { if_found(metadata)? };
         }
-        for Listed { entry, .. } in page.iter_mut().filter(|_| !keeps_links) {
+        for DetailedEntry { entry, .. } in page.iter_mut().filter(|_| !keeps_links) {
             entry.target = entry.metadata.as_ref().map_or(entry.target, |version| version.inode);
         }
         Ok(())
@@ -484,7 +490,7 @@ fn place(name: &Bytes, died_at: u64, newest_first: bool) -> (&Bytes, u64) {
     (name, if died_at == 0 || newest_first { u64::MAX - died_at } else { died_at })
 }
 
-fn listed(entry: pb::Entry) -> Result<Listed> {
+fn listed(entry: pb::Entry) -> Result<DetailedEntry> {
     let target = InodeId(entry.target);
     if target.is_null() || target.kind().is_none() {
         return Err(ClientError::protocol("an entry leads to no inode"));
@@ -499,7 +505,7 @@ fn listed(entry: pb::Entry) -> Result<Listed> {
         owned: entry.owned,
         metadata,
     };
-    Ok(Listed {
+    Ok(DetailedEntry {
         entry,
         came_from,
         went_to,

@@ -11,7 +11,7 @@ use crate::error::{ClientError, Refusal, Result};
 
 /// The state of a locked name, given the outcome of the transaction that locked it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Fate {
+pub(crate) enum LockedNameState {
     There,
     Gone,
     /// The name was exchanged, and has pointed to this inode since this time.
@@ -20,7 +20,7 @@ pub(crate) enum Fate {
 
 /// Cached outcomes of the moves that a reader has encountered, all as of one instant.
 #[derive(Debug)]
-pub(crate) struct Moves {
+pub(crate) struct MoveOutcomes {
     at: Time,
     pub moved: Vec<u64>,
     pub not_moved: Vec<u64>,
@@ -29,39 +29,39 @@ pub(crate) struct Moves {
     backoff: Backoff,
 }
 
-impl Moves {
+impl MoveOutcomes {
     /// Creates an empty cache for the instant `at`. An unset `at` means the present.
-    pub fn new(client: &Client, at: Time) -> Moves {
+    pub fn new(client: &Client, at: Time) -> MoveOutcomes {
         let deadline = client.shared.deadline();
         let backoff = Backoff::default();
         let moved = Vec::new();
         let not_moved = Vec::new();
         let exchanged = Vec::new();
-        Moves { at, moved, not_moved, exchanged, deadline, backoff }
+        MoveOutcomes { at, moved, not_moved, exchanged, deadline, backoff }
     }
 
     /// Returns the state, at the cache's instant, of the name that `transaction` has locked. The
     /// coordinator's answer is cached. Returns `None` if the move has finished and no longer locks anything,
     /// in which case the caller must look the name up again.
-    pub async fn fate(&mut self, client: &Client, transaction: u64) -> Result<Option<Fate>> {
+    pub async fn fate(&mut self, client: &Client, transaction: u64) -> Result<Option<LockedNameState>> {
         if self.moved.contains(&transaction) {
-            return Ok(Some(Fate::Gone));
+            return Ok(Some(LockedNameState::Gone));
         }
         if self.not_moved.contains(&transaction) {
-            return Ok(Some(Fate::There));
+            return Ok(Some(LockedNameState::There));
         }
         if let Some(known) = self.exchanged.iter().find(|known| known.transaction == transaction) {
-            return Ok(Some(Fate::Leads(InodeId(known.target), Time(known.exchanged_at))));
+            return Ok(Some(LockedNameState::Leads(InodeId(known.target), Time(known.exchanged_at))));
         }
         let reply = client.shared.crossdir_read(pb::ResolveMove { transaction }).await?;
         let by_then = self.at.is_unset() || reply.moved_at <= self.at.0;
         let fate = match reply.outcome() {
-            pb::MoveOutcome::MoveMade if by_then => Fate::Gone,
+            pb::MoveOutcome::MoveMade if by_then => LockedNameState::Gone,
             pb::MoveOutcome::MoveExchanged if by_then => {
-                Fate::Leads(InodeId(reply.target), Time(reply.moved_at))
+                LockedNameState::Leads(InodeId(reply.target), Time(reply.moved_at))
             }
             pb::MoveOutcome::MoveNotMade | pb::MoveOutcome::MoveMade | pb::MoveOutcome::MoveExchanged => {
-                Fate::There
+                LockedNameState::There
             }
             pb::MoveOutcome::MoveOver => {
                 // Back off: a replica that has not seen the move yet will catch up.
@@ -72,9 +72,9 @@ impl Moves {
             }
         };
         match fate {
-            Fate::Gone => self.moved.push(transaction),
-            Fate::There => self.not_moved.push(transaction),
-            Fate::Leads(target, at) => {
+            LockedNameState::Gone => self.moved.push(transaction),
+            LockedNameState::There => self.not_moved.push(transaction),
+            LockedNameState::Leads(target, at) => {
                 let target = target.0;
                 let exchanged_at = at.0;
                 self.exchanged.push(pb::Exchanged { transaction, target, exchanged_at });

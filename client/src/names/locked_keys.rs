@@ -16,7 +16,7 @@ use crate::types::{Death, ListOptions, Policies};
 
 /// A directory entry that is about to lose its name.
 #[derive(Clone, Copy)]
-pub(crate) struct Leaving<'a> {
+pub(crate) struct DepartingEntry<'a> {
     pub parent: InodeId,
     pub name: &'a [u8],
     pub inode: InodeId,
@@ -102,7 +102,7 @@ impl Client {
 
     /// Rejects moving a directory that is below a directory with `object-lock`, unless it has no entries,
     /// living or dead. Sends no request where that policy does not apply.
-    pub(crate) async fn check_may_move(&self, leaving: Leaving<'_>, what: &str) -> Result<()> {
+    pub(crate) async fn check_may_move(&self, leaving: DepartingEntry<'_>, what: &str) -> Result<()> {
         if is_copy(leaving.name) || !leaving.inode.is_directory() || !has_object_lock(leaving.policies) {
             return Ok(());
         }

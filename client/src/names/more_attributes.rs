@@ -15,12 +15,12 @@ use crate::types::{AttributeChanges, MoreAttributes};
 
 /// Additional attributes of a new file or directory, split by when they are set.
 #[derive(Debug, Default)]
-pub(crate) struct More {
+pub(crate) struct ExtraAttributes {
     pub with_name: Option<pb::MoreAttributes>,
     pub afterwards: Option<pb::MoreAttributes>,
 }
 
-impl More {
+impl ExtraAttributes {
     /// Makes the shard copy the mode, owner and ACL from the file that is replaced, as of the instant of
     /// replacement.
     pub fn inherit_permissions(&mut self) {
@@ -47,20 +47,20 @@ impl Client {
 
     /// Decides whether `given` is set together with the name or afterwards. `exists` means that the file was
     /// started earlier, possibly without these attributes.
-    pub(crate) fn more(&self, given: MoreAttributes, exists: bool) -> More {
+    pub(crate) fn more(&self, given: MoreAttributes, exists: bool) -> ExtraAttributes {
         if given == MoreAttributes::default() {
-            return More::default();
+            return ExtraAttributes::default();
         }
         let given = to_wire(given);
         if !exists && self.shared.map().has_level_past {
-            More { with_name: Some(given), afterwards: None }
+            ExtraAttributes { with_name: Some(given), afterwards: None }
         } else {
-            More { with_name: None, afterwards: Some(given) }
+            ExtraAttributes { with_name: None, afterwards: Some(given) }
         }
     }
 
     /// Sets the attributes that a file or directory did not get together with its name.
-    pub(crate) async fn give_afterwards(
+    pub(crate) async fn set_deferred_attributes(
         &self,
         file: InodeId,
         more: Option<pb::MoreAttributes>,

@@ -10,12 +10,12 @@ use crate::error::{ClientError, Refusal, Result};
 /// The components of a path, starting at the root. `.` and empty components are dropped, and `..` is resolved
 /// lexically.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Path {
+pub(crate) struct ParsedPath {
     pub names: Vec<Bytes>,
 }
 
-impl Path {
-    pub fn parse(text: &[u8]) -> Result<Path> {
+impl ParsedPath {
+    pub fn parse(text: &[u8]) -> Result<ParsedPath> {
         let lossy = || String::from_utf8_lossy(text).into_owned();
         if text.first() != Some(&b'/') {
             return Err(ClientError::Invalid(format!("'{}' is not an absolute path", lossy())));
@@ -23,7 +23,7 @@ impl Path {
         if text.len() > PATH_BYTES_MAX {
             return Err(ClientError::refused(Refusal::NameTooLong, "file name too long", lossy()));
         }
-        let mut path = Path::default();
+        let mut path = ParsedPath::default();
         path.extend(text);
         Ok(path)
     }
@@ -42,20 +42,20 @@ impl Path {
     }
 
     /// Splits the path into its parent directory and its last component. Returns `None` for the root.
-    pub fn split(mut self) -> Option<(Path, Bytes)> {
+    pub fn split(mut self) -> Option<(ParsedPath, Bytes)> {
         let name = self.names.pop()?;
         Some((self, name))
     }
 
     #[must_use]
-    pub fn join(&self, name: &[u8]) -> Path {
+    pub fn join(&self, name: &[u8]) -> ParsedPath {
         let mut names = self.names.clone();
         names.push(Bytes::copy_from_slice(name));
-        Path { names }
+        ParsedPath { names }
     }
 }
 
-impl fmt::Display for Path {
+impl fmt::Display for ParsedPath {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.names.is_empty() {
             return f.write_str("/");
@@ -69,15 +69,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths() {
-        let shown = |text: &str| Path::parse(text.as_bytes()).unwrap().to_string();
+    fn paths_are_normalized_and_validated() {
+        let shown = |text: &str| ParsedPath::parse(text.as_bytes()).unwrap().to_string();
         assert_eq!(shown("/"), "/");
         assert_eq!(shown("//a/./b/"), "/a/b");
         assert_eq!(shown("/a/../b/../../c"), "/c");
-        assert!(Path::parse(b"a").is_err() && Path::parse(b"").is_err());
-        assert!(Path::parse(&[b'/'; PATH_BYTES_MAX + 1]).is_err());
-        let (parent, name) = Path::parse(b"/a/b").unwrap().split().unwrap();
+        assert!(ParsedPath::parse(b"a").is_err() && ParsedPath::parse(b"").is_err());
+        assert!(ParsedPath::parse(&[b'/'; PATH_BYTES_MAX + 1]).is_err());
+        let (parent, name) = ParsedPath::parse(b"/a/b").unwrap().split().unwrap();
         assert_eq!((parent.to_string(), &name[..]), ("/a".to_owned(), &b"b"[..]));
-        assert!(Path::default().split().is_none());
+        assert!(ParsedPath::default().split().is_none());
     }
 }

@@ -33,7 +33,7 @@ const DIRECTORIES_MAX: usize = 1 << 16;
 const LEVELS_MAX: usize = 64;
 /// How long the mark of a removal other than by `publish` is honored. The mark itself stays forever if the
 /// removal is interrupted.
-const OTHERS_COUNT_FOR: Duration = Duration::from_secs(60);
+const REMOVAL_MARK_TTL: Duration = Duration::from_secs(60);
 
 /// The progress of a directory's removal.
 #[doc(hidden)]
@@ -90,7 +90,12 @@ impl Removals {
 
     /// Records that a request sent at `asked` found the directories `below` in `parent`. They can be trusted
     /// for as long as the parent and that reply.
-    pub fn have_found(&self, parent: InodeId, below: impl IntoIterator<Item = InodeId>, asked: Instant) {
+    pub fn record_subdirectories(
+        &self,
+        parent: InodeId,
+        below: impl IntoIterator<Item = InodeId>,
+        asked: Instant,
+    ) {
         if let Some(seen) = self.trusted(parent) {
             self.note(below.into_iter().map(|directory| (directory, parent)), seen.min(asked));
         }
@@ -119,7 +124,7 @@ impl Removals {
                 }
             };
             let Some(metadata) = if_found(answer)? else { break };
-            if let Some(began) = said_to_begin(&metadata, self.since..=Time::MAX) {
+            if let Some(began) = removal_start_time(&metadata, self.since..=Time::MAX) {
                 return Ok(Some(began));
             }
             let parent = match metadata.parent.filter(|parent| !parent.is_null()) {
@@ -155,8 +160,8 @@ impl Client {
             let Some(parent) = metadata.parent.filter(|parent| !parent.is_null()) else {
                 return Ok(RemovalState::Gone);
             };
-            if let Some(began) = said_to_begin(&metadata, Time::ZERO..=Time::MAX) {
-                let is_recent = self.now().since(began) < OTHERS_COUNT_FOR;
+            if let Some(began) = removal_start_time(&metadata, Time::ZERO..=Time::MAX) {
+                let is_recent = self.now().since(began) < REMOVAL_MARK_TTL;
                 match self.entry_of(parent, directory).await? {
                     // A directory that got its name after the mark was set has been undeleted or rescued, so
                     // the mark is stale.
@@ -192,7 +197,7 @@ impl Client {
 
 /// Returns the start time in the directory's removal mark, if it falls within `named`, the period during
 /// which the directory had its name. An earlier mark belongs to a removal that was undone.
-pub(crate) fn said_to_begin(directory: &Metadata, named: RangeInclusive<Time>) -> Option<Time> {
+pub(crate) fn removal_start_time(directory: &Metadata, named: RangeInclusive<Time>) -> Option<Time> {
     let (_, began) = directory.xattrs.iter().find(|(name, _)| name == REMOVAL_BEGAN)?;
     let began = Time(std::str::from_utf8(began).ok()?.parse().ok()?);
     named.contains(&began).then_some(began)

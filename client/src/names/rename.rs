@@ -8,9 +8,9 @@ use futures_util::future::BoxFuture;
 use crate::connection::link_count::mark;
 use crate::error::{ClientError, Refusal, Result};
 use crate::names::by_path::{check_directory, check_name, is_changed, link_reply, optional};
-use crate::names::locked_keys::Leaving;
-use crate::names::path::Path;
-use crate::names::walk::{Start, Walked, Want};
+use crate::names::locked_keys::DepartingEntry;
+use crate::names::path::ParsedPath;
+use crate::names::walk::{PathWalkOptions, WalkOutcome, WalkStart};
 use crate::types::{Moved, Replace};
 use crate::{Client, Directory};
 
@@ -27,17 +27,17 @@ impl Client {
         to: impl AsRef<[u8]>,
         replace: Replace,
     ) -> Result<Option<InodeId>> {
-        let from = Path::parse(from.as_ref())?;
-        let to = Path::parse(to.as_ref())?;
+        let from = ParsedPath::parse(from.as_ref())?;
+        let to = ParsedPath::parse(to.as_ref())?;
         let is_root = || ClientError::of(ShardError::IsRoot, "/");
         let from_text = from.to_string();
         let to_text = to.to_string();
         let old_name = from.names.last().cloned().ok_or_else(is_root)?;
         let (parent, new_name) = to.split().ok_or_else(is_root)?;
         check_name(&new_name, &to_text)?;
-        let words = RenameWords { from: &from_text, to: &to_text };
+        let words = RenamePaths { from: &from_text, to: &to_text };
         let new = (NewParent::At(parent), new_name);
-        let moved = self.rename_from(&Start::root(), (from, old_name, None), new, replace, words).await?;
+        let moved = self.rename_from(&WalkStart::root(), (from, old_name, None), new, replace, words).await?;
         Ok(moved.replaced)
     }
 
@@ -45,11 +45,11 @@ impl Client {
     /// name in the start directory and `known` is its inode, which saves the initial lookup.
     pub(crate) fn rename_from<'a>(
         &'a self,
-        start: &'a Start,
-        (from, old_name, mut known): (Path, Bytes, Option<InodeId>),
+        start: &'a WalkStart,
+        (from, old_name, mut known): (ParsedPath, Bytes, Option<InodeId>),
         (parent, new_name): (NewParent, Bytes),
         replace: Replace,
-        words: RenameWords<'a>,
+        words: RenamePaths<'a>,
     ) -> BoxFuture<'a, Result<Moved>> {
         Box::pin(async move {
             // Allow an extra retry if the inode was passed in: it may be wrong, and the lookup that follows
@@ -57,12 +57,12 @@ impl Client {
             let mut more_tries = 1 + u8::from(known.is_some());
             loop {
                 let from = from.clone();
-                let want = Want::default();
+                let want = PathWalkOptions::default();
                 let (old, new) = match (&parent, known.take()) {
                     (NewParent::Is(new), Some(inode)) => {
                         let directory = start.inode;
                         let policies = start.policies.clone();
-                        (Walked { inode, directory, policies, ..Walked::default() }, new.start())
+                        (WalkOutcome { inode, directory, policies, ..WalkOutcome::default() }, new.start())
                     }
                     (NewParent::Is(new), None) => {
                         (self.walk(start, from, want, words.from).await?, new.start())
@@ -71,10 +71,15 @@ impl Client {
                         // Unless it requests the directory's attributes, a walk may end before it has seen
                         // the directory's own quota.
                         let attributes = from.names.split_last().is_none_or(|(_, above)| above != path.names);
-                        let root = Start::root();
-                        let new = (&root, path.clone(), Want { follow: true, attributes, ..want }, words.to);
+                        let root = WalkStart::root();
+                        let new = (
+                            &root,
+                            path.clone(),
+                            PathWalkOptions { follow: true, attributes, ..want },
+                            words.to,
+                        );
                         let (old, new) = self.walk_both((start, from, want, words.from), new).await?;
-                        (old, Start { inode: new.inode, policies: new.policies })
+                        (old, WalkStart { inode: new.inode, policies: new.policies })
                     }
                 };
                 let old_directory = old.directory;
@@ -99,18 +104,23 @@ impl Client {
                     replaced_directory: 0,
                 };
                 let moved = if !target.is_directory()
-                    && let Some(result) = self.alone((old_directory, new_directory), local_move(&op)).await?
+                    && let Some(result) =
+                        self.write_single_shard((old_directory, new_directory), local_move(&op)).await?
                 {
                     moved(result, words)
                 } else {
-                    let reply = self.shared.transact(op, words.from).await.map_err(|error| words.say(error));
+                    let reply = self
+                        .shared
+                        .transact(op, words.from)
+                        .await
+                        .map_err(|error| words.attribute_error(error));
                     reply.map(|reply| Moved { replaced: optional(reply.replaced), at: None })
                 };
                 if let Ok(Moved { replaced: Some(replaced), at: None }) = moved {
                     self.shared
                         .mark_links(
                             new_directory.shard(),
-                            vec![mark(replaced.0, false, self.shared.heard().0)],
+                            vec![mark(replaced.0, false, self.shared.latest_server_time().0)],
                         )
                         .await;
                 }
@@ -149,9 +159,9 @@ impl Client {
         other: &[u8],
         expected: Option<(InodeId, InodeId)>,
     ) -> Result<()> {
-        let one = Path::parse(one)?;
-        let other = Path::parse(other)?;
-        let root = Start::root();
+        let one = ParsedPath::parse(one)?;
+        let other = ParsedPath::parse(other)?;
+        let root = WalkStart::root();
         let one_text = one.to_string();
         let other_text = other.to_string();
         self.exchange_from((&root, one, &one_text[..]), (&root, other, &other_text[..]), expected).await
@@ -160,8 +170,8 @@ impl Client {
     /// Exchanges the targets of two paths, each resolved from its own start directory.
     pub(crate) fn exchange_from<'a>(
         &'a self,
-        (start, one, one_text): (&'a Start, Path, &'a str),
-        (other_start, other, other_text): (&'a Start, Path, &'a str),
+        (start, one, one_text): (&'a WalkStart, ParsedPath, &'a str),
+        (other_start, other, other_text): (&'a WalkStart, ParsedPath, &'a str),
         expected: Option<(InodeId, InodeId)>,
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
@@ -171,8 +181,8 @@ impl Client {
             let what = format!("{one_text} <-> {other_text}");
             let mut again = true;
             loop {
-                let first = (start, one.clone(), Want::default(), one_text);
-                let second = (other_start, other.clone(), Want::default(), other_text);
+                let first = (start, one.clone(), PathWalkOptions::default(), one_text);
+                let second = (other_start, other.clone(), PathWalkOptions::default(), other_text);
                 let (first, second) = self.walk_both(first, second).await?;
                 if expected.is_some_and(|expected| expected != (first.inode, second.inode)) {
                     return Err(ClientError::of(ShardError::Changed, what));
@@ -223,8 +233,9 @@ impl Client {
                     // The inode was moved from one path to the other between the two lookups.
                     Err(ClientError::of(ShardError::Changed, &what))
                 } else if are_files
-                    && let Some(result) =
-                        self.alone((first.directory, second.directory), local_exchange(&op)).await?
+                    && let Some(result) = self
+                        .write_single_shard((first.directory, second.directory), local_exchange(&op))
+                        .await?
                 {
                     link_reply(result, &what).map(drop)
                 } else {
@@ -243,20 +254,20 @@ impl Client {
         old_name: Bytes,
         new_name: Bytes,
         replace: Replace,
-        words: RenameWords<'_>,
+        words: RenamePaths<'_>,
     ) -> Result<Moved> {
         let op = pb::Rename { directory: directory.0, old_name, new_name, replace: replace.to_wire() };
         moved(self.shared.write_one(directory, write_op::Op::Rename(op)).await?, words)
     }
 }
 
-fn leaving<'a>(walked: &'a Walked, name: &'a [u8]) -> Leaving<'a> {
-    Leaving { parent: walked.directory, name, inode: walked.inode, policies: &walked.policies }
+fn leaving<'a>(walked: &'a WalkOutcome, name: &'a [u8]) -> DepartingEntry<'a> {
+    DepartingEntry { parent: walked.directory, name, inode: walked.inode, policies: &walked.policies }
 }
 
 /// Converts the reply to a move that a shard performed without the coordinator.
-fn moved(result: pb::WriteResult, words: RenameWords<'_>) -> Result<Moved> {
-    let (reply, at) = link_reply(result, &words.from).map_err(|error| words.say(error))?;
+fn moved(result: pb::WriteResult, words: RenamePaths<'_>) -> Result<Moved> {
+    let (reply, at) = link_reply(result, &words.from).map_err(|error| words.attribute_error(error))?;
     Ok(Moved { replaced: optional(reply.replaced), at: Some(at) })
 }
 
@@ -281,19 +292,19 @@ fn local_exchange(op: &pb::ExchangeAcross) -> write_op::Op {
 /// The destination directory of a move.
 pub(crate) enum NewParent {
     Is(Directory),
-    At(Path),
+    At(ParsedPath),
 }
 
 /// The source and destination paths of a move, used to attribute an error to the right path.
 #[derive(Clone, Copy)]
-pub(crate) struct RenameWords<'a> {
+pub(crate) struct RenamePaths<'a> {
     pub from: &'a str,
     pub to: &'a str,
 }
 
-impl RenameWords<'_> {
+impl RenamePaths<'_> {
     /// Attaches the right path to `error`, which was created with the source path.
-    fn say(&self, error: ClientError) -> ClientError {
+    fn attribute_error(&self, error: ClientError) -> ClientError {
         match error.refusal() {
             // The parent directories were checked earlier, so these errors are about the new name.
             Some(

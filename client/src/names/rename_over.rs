@@ -5,7 +5,7 @@ use futures_util::future::BoxFuture;
 
 use crate::Directory;
 use crate::error::{ClientError, Refusal, Result, if_found};
-use crate::names::locked_keys::Leaving;
+use crate::names::locked_keys::DepartingEntry;
 use crate::types::Replace;
 
 /// Maximum number of attempts when other clients keep changing the two names.
@@ -59,7 +59,7 @@ impl Directory {
                 return refused(ShardError::Exists);
             }
             let leaving =
-                Leaving { parent: self.inode, name: from, inode: target, policies: self.policies() };
+                DepartingEntry { parent: self.inode, name: from, inode: target, policies: self.policies() };
             self.client.check_may_move(leaving, &self.what(from)).await?;
             self.client.check_expiry_stays(leaving, (directory.inode, to), &self.what(from)).await?;
             let to = (directory.inode, to, directory.policies());

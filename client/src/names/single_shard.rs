@@ -17,25 +17,25 @@ use futures_util::future::BoxFuture;
 
 use crate::error::{ClientError, Result};
 use crate::names::by_path::{check_name, done};
-use crate::names::locked::Moves;
-use crate::names::walk::Want;
+use crate::names::locked::MoveOutcomes;
+use crate::names::walk::PathWalkOptions;
 use crate::types::Made;
 use crate::{Client, Directory};
 
 impl Client {
     /// Returns whether one shard can change both directories without the coordinator.
-    pub(crate) fn are_together(&self, one: InodeId, other: InodeId) -> bool {
+    pub(crate) fn are_on_same_shard(&self, one: InodeId, other: InodeId) -> bool {
         one.shard() == other.shard() && self.shared.map().has_level_past
     }
 
     /// Runs an operation on the shard that owns both directories, without the coordinator. Returns `None` if
     /// the operation has not happened and never will, so that the caller can fall back to the coordinator.
-    pub(crate) async fn alone(
+    pub(crate) async fn write_single_shard(
         &self,
         (one, other): (InodeId, InodeId),
         op: write_op::Op,
     ) -> Result<Option<pb::WriteResult>> {
-        if !self.are_together(one, other) {
+        if !self.are_on_same_shard(one, other) {
             return Ok(None);
         }
         let deadline = self.shared.deadline();
@@ -62,18 +62,21 @@ impl Client {
         if let Some(placing) = self.shared.placings.lock().of(directory) {
             return Ok(placing);
         }
-        let reply = self.walk_once(directory, &[], Want::default(), &Moves::new(self, Time::ZERO)).await?;
+        let reply = self
+            .walk_once(directory, &[], PathWalkOptions::default(), &MoveOutcomes::new(self, Time::ZERO))
+            .await?;
         // If the directory was removed, the mkdir that follows reports the error.
         Ok(reply.map_or(pb::Placing::Unknown, |reply| reply.placing()))
     }
 
     /// Creates a chain of nested directories with one write to their parent's shard, and returns the
     /// innermost. Returns `None` if the caller must use the coordinator instead.
-    pub(crate) async fn mkdir_alone(&self, op: pb::LocalMkdir, what: &str) -> Result<Option<Made>> {
+    pub(crate) async fn mkdir_single_shard(&self, op: pb::LocalMkdir, what: &str) -> Result<Option<Made>> {
         let parent = InodeId(op.parent);
         let count = op.names.len() as u64;
         let spreads = op.more.as_ref().is_some_and(|more| find(&more.xattrs, SPREAD).is_ok());
-        let Some(result) = self.alone((parent, parent), write_op::Op::LocalMkdir(op)).await? else {
+        let Some(result) = self.write_single_shard((parent, parent), write_op::Op::LocalMkdir(op)).await?
+        else {
             return Ok(None);
         };
         match result.result {
@@ -124,7 +127,7 @@ impl Directory {
             if let Err(error) = check_name(name, &what) {
                 return (files.iter().map(|_| Err(error.clone())).collect(), Err(error));
             }
-            if !self.client.are_together(self.inode, directory.inode) || files.len() >= BATCH_OPS_MAX {
+            if !self.client.are_on_same_shard(self.inode, directory.inode) || files.len() >= BATCH_OPS_MAX {
                 let removed = directory.unlink_many(files).await;
                 return (removed, self.rmdir(name).await.map(drop));
             }

@@ -11,9 +11,9 @@ use futures_util::future::BoxFuture;
 use crate::error::{ClientError, Result};
 use crate::names::by_path::{check_directory, check_name};
 use crate::names::listing::Listing;
-use crate::names::path::Path;
+use crate::names::path::ParsedPath;
 use crate::names::removals::Removals;
-use crate::names::walk::{Start, Walked, Want};
+use crate::names::walk::{PathWalkOptions, WalkOutcome, WalkStart};
 use crate::types::{ListOptions, Metadata, Resolved};
 use crate::{Client, Directory};
 
@@ -71,25 +71,29 @@ impl View {
     }
 
     /// Resolves a path, and also returns it in human-readable form.
-    pub(crate) fn find(&self, path: Path, want: Want) -> BoxFuture<'_, Result<(Walked, String)>> {
+    pub(crate) fn find(
+        &self,
+        path: ParsedPath,
+        want: PathWalkOptions,
+    ) -> BoxFuture<'_, Result<(WalkOutcome, String)>> {
         Box::pin(async move {
             let what = path.to_string();
-            let want = Want { at: self.at, ..want };
-            let walked = self.client.walk(&Start::root(), path, want, &what).await?;
+            let want = PathWalkOptions { at: self.at, ..want };
+            let walked = self.client.walk(&WalkStart::root(), path, want, &what).await?;
             Ok((walked, what))
         })
     }
 
     /// Resolves a path to its inode. A symbolic link in the last component is not followed.
     pub async fn resolve(&self, path: impl AsRef<[u8]>) -> Result<InodeId> {
-        Ok(self.find(Path::parse(path.as_ref())?, Want::default()).await?.0.inode)
+        Ok(self.find(ParsedPath::parse(path.as_ref())?, PathWalkOptions::default()).await?.0.inode)
     }
 
     /// Resolves a path, and returns all information about its target. A symbolic link in the last component
     /// is not followed.
     pub async fn lookup(&self, path: impl AsRef<[u8]>) -> Result<Resolved> {
-        let want = Want { attributes: true, ..Want::default() };
-        let (walked, what) = self.find(Path::parse(path.as_ref())?, want).await?;
+        let want = PathWalkOptions { attributes: true, ..PathWalkOptions::default() };
+        let (walked, what) = self.find(ParsedPath::parse(path.as_ref())?, want).await?;
         walked.resolved(self.client(), &what)
     }
 
@@ -107,24 +111,29 @@ impl View {
     /// Returns the path with all symbolic links resolved, which is where a write to it would go. The last
     /// component need not exist.
     pub async fn real_path(&self, path: impl AsRef<[u8]>) -> Result<Vec<u8>> {
-        let want = Want { follow: true, as_far: true, last_may_miss: true, ..Want::default() };
-        let (walked, _) = self.find(Path::parse(path.as_ref())?, want).await?;
+        let want = PathWalkOptions {
+            follow: true,
+            allow_missing: true,
+            last_may_be_missing: true,
+            ..PathWalkOptions::default()
+        };
+        let (walked, _) = self.find(ParsedPath::parse(path.as_ref())?, want).await?;
         let names: Vec<Bytes> = walked.names.into_iter().chain(walked.rest).collect();
         Ok([b"/", &names.join(&b'/')[..]].concat())
     }
 
     /// Opens the directory at a path.
     pub async fn directory(&self, path: impl AsRef<[u8]>) -> Result<DirectoryView> {
-        let want = Want { attributes: true, follow: true, ..Want::default() };
-        let (walked, what) = self.find(Path::parse(path.as_ref())?, want).await?;
+        let want = PathWalkOptions { attributes: true, follow: true, ..PathWalkOptions::default() };
+        let (walked, what) = self.find(ParsedPath::parse(path.as_ref())?, want).await?;
         let directory = self.client.directory_of(walked, &what, what.clone())?;
         Ok(directory.at(self.at))
     }
 
     /// Lists a directory at the instant of the view. The instant in `options` is ignored.
     pub async fn list(&self, path: impl AsRef<[u8]>, options: ListOptions) -> Result<Listing> {
-        let want = Want { follow: true, ..Want::default() };
-        let (walked, what) = self.find(Path::parse(path.as_ref())?, want).await?;
+        let want = PathWalkOptions { follow: true, ..PathWalkOptions::default() };
+        let (walked, what) = self.find(ParsedPath::parse(path.as_ref())?, want).await?;
         check_directory(walked.inode, &what)?;
         Ok(self.listing(walked.inode, options, what))
     }
@@ -141,8 +150,8 @@ impl View {
 
     /// Returns the target of a symbolic link.
     pub async fn read_link(&self, path: impl AsRef<[u8]>) -> Result<Bytes> {
-        let want = Want { spans: true, ..Want::default() };
-        let (walked, what) = self.find(Path::parse(path.as_ref())?, want).await?;
+        let want = PathWalkOptions { spans: true, ..PathWalkOptions::default() };
+        let (walked, what) = self.find(ParsedPath::parse(path.as_ref())?, want).await?;
         self.client.read_walked_link(walked, &what).await
     }
 }
@@ -166,11 +175,15 @@ impl DirectoryView {
     }
 
     /// Resolves a name, and also returns its human-readable path.
-    fn find<'a>(&'a self, name: &'a [u8], want: Want) -> BoxFuture<'a, Result<(Walked, String)>> {
+    fn find<'a>(
+        &'a self,
+        name: &'a [u8],
+        want: PathWalkOptions,
+    ) -> BoxFuture<'a, Result<(WalkOutcome, String)>> {
         Box::pin(async move {
             let what = self.directory.what(name);
-            let want = Want { at: self.at, ..want };
-            let path = Path::default().join(check_name(name, &what)?);
+            let want = PathWalkOptions { at: self.at, ..want };
+            let path = ParsedPath::default().join(check_name(name, &what)?);
             let walked = self.directory.client.walk(&self.directory.start(), path, want, &what).await?;
             Ok((walked, what))
         })
@@ -184,14 +197,14 @@ impl DirectoryView {
 
     /// Resolves one name.
     pub async fn lookup(&self, name: impl AsRef<[u8]>) -> Result<Resolved> {
-        let want = Want { attributes: true, ..Want::default() };
+        let want = PathWalkOptions { attributes: true, ..PathWalkOptions::default() };
         let (walked, what) = self.find(name.as_ref(), want).await?;
         walked.resolved(&self.directory.client, &what)
     }
 
     /// Opens the subdirectory `name`.
     pub async fn directory(&self, name: impl AsRef<[u8]>) -> Result<DirectoryView> {
-        let want = Want { attributes: true, follow: true, ..Want::default() };
+        let want = PathWalkOptions { attributes: true, follow: true, ..PathWalkOptions::default() };
         let (walked, what) = self.find(name.as_ref(), want).await?;
         let directory = self.directory.client.directory_of(walked, &what, what.clone())?;
         Ok(DirectoryView { directory, at: self.at })
@@ -199,7 +212,8 @@ impl DirectoryView {
 
     /// Returns the target of a symbolic link.
     pub async fn read_link(&self, name: impl AsRef<[u8]>) -> Result<Bytes> {
-        let (walked, what) = self.find(name.as_ref(), Want { spans: true, ..Want::default() }).await?;
+        let (walked, what) =
+            self.find(name.as_ref(), PathWalkOptions { spans: true, ..PathWalkOptions::default() }).await?;
         self.directory.client.read_walked_link(walked, &what).await
     }
 }

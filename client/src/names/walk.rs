@@ -11,8 +11,8 @@ use futures_util::future::{BoxFuture, try_join};
 
 use crate::Client;
 use crate::error::{ClientError, Refusal, Result};
-use crate::names::locked::Moves;
-use crate::names::path::Path;
+use crate::names::locked::MoveOutcomes;
+use crate::names::path::ParsedPath;
 use crate::names::removals::PUBLISH_PAUSE;
 use crate::types::{Metadata, Policies, Resolved};
 
@@ -21,23 +21,23 @@ const LINKS_MAX: usize = 40;
 
 /// Options of a walk: how far to go and which data to return.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Want {
+pub(crate) struct PathWalkOptions {
     pub at: Time,
     pub attributes: bool,
     pub spans: bool,
     /// Whether to follow a symbolic link in the last component too.
     pub follow: bool,
     /// If set, missing names are not an error, and the walk ends at the last directory that exists.
-    pub as_far: bool,
+    pub allow_missing: bool,
     /// Allows the last component of a link's target to be missing too. Applies together with `allow_missing`
     /// and `follow`.
-    pub last_may_miss: bool,
+    pub last_may_be_missing: bool,
     /// Ends the walk without an error at an intermediate component that is a file. Applies together with
     /// `allow_missing`.
-    pub stops: bool,
+    pub stop_at_file: bool,
 }
 
-impl Want {
+impl PathWalkOptions {
     /// Builds the request for `names`, or for as many of them as fit in one request.
     fn request(self, start: InodeId, names: &[Bytes]) -> pb::Walk {
         pb::Walk {
@@ -53,11 +53,11 @@ impl Want {
 }
 
 /// The arguments of [`Client::walk`].
-type Way<'a> = (&'a Start, Path, Want, &'a str);
+type WalkArgs<'a> = (&'a WalkStart, ParsedPath, PathWalkOptions, &'a str);
 
 /// The result of a walk.
 #[derive(Debug, Default)]
-pub(crate) struct Walked {
+pub(crate) struct WalkOutcome {
     pub inode: InodeId,
     /// The link inode that pointed to `inode`, if the last component is a hard link.
     pub link: Option<InodeId>,
@@ -82,23 +82,23 @@ pub(crate) struct Walked {
 
 /// The starting point of a walk: a directory and the policies that it inherits.
 #[derive(Debug, Clone)]
-pub(crate) struct Start {
+pub(crate) struct WalkStart {
     pub inode: InodeId,
     pub policies: Policies,
 }
 
-impl Start {
-    pub fn root() -> Start {
-        Start::at(InodeId::ROOT)
+impl WalkStart {
+    pub fn root() -> WalkStart {
+        WalkStart::at(InodeId::ROOT)
     }
 
     /// Starts at `inode`, without inherited policies.
-    pub fn at(inode: InodeId) -> Start {
-        Start { inode, policies: Policies::default() }
+    pub fn at(inode: InodeId) -> WalkStart {
+        WalkStart { inode, policies: Policies::default() }
     }
 }
 
-impl Walked {
+impl WalkOutcome {
     /// Returns the target of the last edge, for requests that modify the edge. For a hard link, this is the
     /// link inode.
     pub fn target(&self) -> InodeId {
@@ -117,7 +117,7 @@ impl Walked {
     }
 
     pub fn opened(self) -> pb::Opened {
-        let Walked { attributes, spans, all_spans, composed, .. } = self;
+        let WalkOutcome { attributes, spans, all_spans, composed, .. } = self;
         pb::Opened { attributes, spans, all_spans, composed, error: None }
     }
 
@@ -137,11 +137,11 @@ impl Client {
     /// Resolves `path` from `start`. `what` is the human-readable path for error messages.
     pub(crate) fn walk<'a>(
         &'a self,
-        start: &'a Start,
-        path: Path,
-        want: Want,
+        start: &'a WalkStart,
+        path: ParsedPath,
+        want: PathWalkOptions,
         what: &'a str,
-    ) -> BoxFuture<'a, Result<Walked>> {
+    ) -> BoxFuture<'a, Result<WalkOutcome>> {
         if path.names.len() < 2 || !want.at.is_unset() {
             return self.walk_on(start, path, want, what, None);
         }
@@ -161,9 +161,9 @@ impl Client {
     /// Resolves two paths. If they start on the same shard, the first request covers both.
     pub(crate) fn walk_both<'a>(
         &'a self,
-        (start, path, want, what): Way<'a>,
-        (other_start, other_path, other_want, other_what): Way<'a>,
-    ) -> BoxFuture<'a, Result<(Walked, Walked)>> {
+        (start, path, want, what): WalkArgs<'a>,
+        (other_start, other_path, other_want, other_what): WalkArgs<'a>,
+    ) -> BoxFuture<'a, Result<(WalkOutcome, WalkOutcome)>> {
         Box::pin(async move {
             let mut first = None;
             let mut other_first = None;
@@ -185,12 +185,12 @@ impl Client {
     /// Performs a walk, continuing from the reply `first` if the first request was already sent.
     fn walk_on<'a>(
         &'a self,
-        start: &'a Start,
-        path: Path,
-        want: Want,
+        start: &'a WalkStart,
+        path: ParsedPath,
+        want: PathWalkOptions,
         what: &'a str,
         first: Option<Box<pb::WalkReply>>,
-    ) -> BoxFuture<'a, Result<Walked>> {
+    ) -> BoxFuture<'a, Result<WalkOutcome>> {
         Box::pin(async move {
             let (mut start, mut path, mut first) = (Cow::Borrowed(start), path, first);
             // Number of trailing components of the path that do not come from a link's target.
@@ -202,15 +202,15 @@ impl Client {
                 if !walked.inode.is_symlink() || (at_end && !want.follow) {
                     // The link points to a name that does not exist, perhaps because the caller is about to
                     // create it.
-                    if rest.len() > own && !(want.last_may_miss && rest.len() == 1) {
+                    if rest.len() > own && !(want.last_may_be_missing && rest.len() == 1) {
                         return Err(ClientError::not_found(what));
                     }
-                    return Ok(Walked { rest, names: path.names, ..walked });
+                    return Ok(WalkOutcome { rest, names: path.names, ..walked });
                 }
                 own = rest.len();
                 let target = self.link_target(walked.inode, walked.spans, walked.all_spans).await?;
                 if target.first() == Some(&b'/') {
-                    start = Cow::Owned(Start::root());
+                    start = Cow::Owned(WalkStart::root());
                     path.names.clear();
                 } else {
                     path.names.pop();
@@ -228,7 +228,7 @@ impl Client {
 
     /// Returns the parent of `directory` as the start of a walk. Fails for a historical instant, because
     /// shards may no longer know the directory's parent at that time.
-    async fn parent_start(&self, directory: InodeId, at: Time, what: &str) -> Result<Start> {
+    async fn parent_start(&self, directory: InodeId, at: Time, what: &str) -> Result<WalkStart> {
         if !at.is_unset() {
             let reason = "in history, a link that leaves its directory needs the full path";
             return Err(ClientError::refused(Refusal::Invalid, reason, what));
@@ -241,15 +241,16 @@ impl Client {
     /// consumed.
     pub(crate) async fn walk_to_link(
         &self,
-        start: &Start,
-        path: &Path,
-        want: Want,
+        start: &WalkStart,
+        path: &ParsedPath,
+        want: PathWalkOptions,
         what: &str,
         mut first: Option<Box<pb::WalkReply>>,
-    ) -> Result<(Walked, usize)> {
-        let mut walked = Walked { inode: start.inode, policies: start.policies.clone(), ..Walked::default() };
+    ) -> Result<(WalkOutcome, usize)> {
+        let mut walked =
+            WalkOutcome { inode: start.inode, policies: start.policies.clone(), ..WalkOutcome::default() };
         let mut consumed = 0;
-        let mut moves = Moves::new(self, want.at);
+        let mut moves = MoveOutcomes::new(self, want.at);
         // Each iteration ends the loop or makes progress: it resolves at least one name, learns the outcome
         // of a move, or fetches the attributes of the last component.
         loop {
@@ -294,7 +295,7 @@ impl Client {
             }
             if let Some(error) = reply.stopped {
                 let missing = error.code == ShardError::NotFound.code() && walked.inode.is_directory();
-                if want.as_far && (missing || (want.stops && !walked.inode.is_directory())) {
+                if want.allow_missing && (missing || (want.stop_at_file && !walked.inode.is_directory())) {
                     return Ok((walked, consumed));
                 }
                 return Err(ClientError::from_shard(&error, what));
@@ -319,8 +320,8 @@ impl Client {
         &self,
         start: InodeId,
         names: &[Bytes],
-        want: Want,
-        moves: &Moves,
+        want: PathWalkOptions,
+        moves: &MoveOutcomes,
     ) -> Result<Result<pb::WalkReply, pb::Error>> {
         let walk = pb::Walk {
             moved: moves.moved.clone(),

@@ -8,9 +8,9 @@ use futures_util::future::BoxFuture;
 
 use crate::Directory;
 use crate::error::{ClientError, Result};
-use crate::names::path::Path;
+use crate::names::path::ParsedPath;
 use crate::names::view::DirectoryView;
-use crate::names::walk::{Walked, Want};
+use crate::names::walk::{PathWalkOptions, WalkOutcome};
 use crate::types::Metadata;
 
 /// The point at which [`DirectoryView::reach`] stopped.
@@ -52,18 +52,24 @@ impl DirectoryView {
         Box::pin(async move {
             let Directory { client, inode: start, .. } = &self.directory;
             let what = self.directory.what(&names.join(&b'/'));
-            let want = Want {
+            let want = PathWalkOptions {
                 at: self.at,
                 attributes: true,
                 spans: opens,
-                as_far: true,
-                stops: true,
-                ..Want::default()
+                allow_missing: true,
+                stop_at_file: true,
+                ..PathWalkOptions::default()
             };
             let (mut walked, consumed) = client
-                .walk_to_link(&self.directory.start(), &Path { names: names.clone() }, want, &what, None)
+                .walk_to_link(
+                    &self.directory.start(),
+                    &ParsedPath { names: names.clone() },
+                    want,
+                    &what,
+                    None,
+                )
                 .await?;
-            let Walked { inode, directory, named_at, .. } = walked;
+            let WalkOutcome { inode, directory, named_at, .. } = walked;
             let (depth, last) = if inode.is_directory() {
                 (consumed, inode)
             } else {

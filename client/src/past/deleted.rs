@@ -13,16 +13,16 @@ use crate::connection::link_count::mark;
 use crate::error::{ClientError, Refusal, Result};
 use crate::names::by_path::{check_directory, check_name, done, link_reply};
 use crate::names::listing::Listing;
-use crate::names::path::Path;
-use crate::names::removals::{REMOVAL_BEGAN, said_to_begin};
-use crate::names::walk::{Start, Want};
+use crate::names::path::ParsedPath;
+use crate::names::removals::{REMOVAL_BEGAN, removal_start_time};
+use crate::names::walk::{PathWalkOptions, WalkStart};
 use crate::totals::quota::CLAIMS_AT_ONCE;
 use crate::types::{AttributeChanges, Death, Entry, ListOptions, Resolved};
 
 /// A removal that was interrupted and restarted within this time counts as one removal.
-const BROKEN_OFF: Duration = Duration::from_secs(3600);
+const REMOVAL_RESUME_WINDOW: Duration = Duration::from_secs(3600);
 /// Maximum gap between deaths that count as part of the same removal ([`Client::removal_began`]).
-const ONE_REMOVAL: Duration = Duration::from_secs(60);
+const REMOVAL_GAP_MAX: Duration = Duration::from_secs(60);
 
 impl Death {
     /// Converts a dead entry of `directory`. Returns `None` for a living entry.
@@ -70,13 +70,13 @@ impl Client {
     /// Returns the directory that contained the last component of a path at the instant `at`, that component,
     /// and the human-readable path.
     pub(crate) async fn place_of(&self, path: &[u8], at: Time) -> Result<(InodeId, Bytes, String)> {
-        let path = Path::parse(path)?;
+        let path = ParsedPath::parse(path)?;
         let what = path.to_string();
         let Some((parent, name)) = path.split() else {
             return Err(ClientError::of(ShardError::IsRoot, what));
         };
         check_name(&name, &what)?;
-        let want = Want { follow: true, ..Want::default() };
+        let want = PathWalkOptions { follow: true, ..PathWalkOptions::default() };
         let (walked, _) = self.at(at).find(parent, want).await.map_err(|error| error.on(&what))?;
         check_directory(walked.inode, &what)?;
         Ok((walked.inode, name, what))
@@ -150,8 +150,8 @@ impl Client {
         let reason = "nothing of that name was deleted here";
         // Probe the first nanosecond of 1970, when no names existed. A directory that has lost history
         // rejects that instant, and reports the earliest instant for which it can answer.
-        let want = Want { at: Time::ZERO.next(), ..Want::default() };
-        match self.walk(&Start::at(directory), Path { names: vec![name] }, want, what).await {
+        let want = PathWalkOptions { at: Time::ZERO.next(), ..PathWalkOptions::default() };
+        match self.walk(&WalkStart::at(directory), ParsedPath { names: vec![name] }, want, what).await {
             Err(ClientError::Refused { kind: Refusal::Other, reason: lost, .. }) => {
                 ClientError::refused(Refusal::NotFound, format_args!("{reason}; {lost}"), what)
             }
@@ -237,9 +237,9 @@ impl Client {
     #[doc(hidden)]
     pub async fn begin_removal(&self, directory: &Resolved) -> Result<()> {
         // The latest time received from the cluster precedes all requests that are sent from here on.
-        let now = self.shared.heard();
-        let before = said_to_begin(&directory.metadata, directory.created_at..=now);
-        if before.is_some_and(|before| now.since(before) < BROKEN_OFF) {
+        let now = self.shared.latest_server_time();
+        let before = removal_start_time(&directory.metadata, directory.created_at..=now);
+        if before.is_some_and(|before| now.since(before) < REMOVAL_RESUME_WINDOW) {
             return Ok(());
         }
         let set_xattrs = vec![(Bytes::from_static(REMOVAL_BEGAN), now.0.to_string().into())];
@@ -252,7 +252,7 @@ impl Client {
     pub(crate) async fn cancel_removal(&self, directory: InodeId, began: Time) -> Result<()> {
         let metadata = self.stat_inode(directory).await?;
         if metadata.parent.is_none_or(InodeId::is_null)
-            || said_to_begin(&metadata, Time::ZERO..=began).is_none()
+            || removal_start_time(&metadata, Time::ZERO..=began).is_none()
         {
             return Ok(());
         }
@@ -271,7 +271,7 @@ impl Client {
     #[doc(hidden)]
     pub async fn removal_began(&self, death: &Death) -> Result<Time> {
         let metadata = self.stat_inode(death.target).await?;
-        if let Some(began) = said_to_begin(&metadata, death.created_at..=death.died_at) {
+        if let Some(began) = removal_start_time(&metadata, death.created_at..=death.died_at) {
             return Ok(began);
         }
         // Keep the ancestors on an explicit stack, because a tree can be too deep for recursion.
@@ -305,7 +305,7 @@ impl Client {
         let mut removal = None;
         while let Some(death) = deaths.next().await? {
             if death.target == directory.inode {
-                let said = said_to_begin(&directory, death.created_at..=death.died_at);
+                let said = removal_start_time(&directory, death.created_at..=death.died_at);
                 removal = said.map(|began| (directory.inode, began, death.died_at)).or(removal);
             }
         }
@@ -313,7 +313,7 @@ impl Client {
     }
 
     /// Collects the last death of each name in a directory that was itself removed at `died_at`.
-    async fn removal_of(&self, directory: InodeId, died_at: Time) -> Result<Removal> {
+    async fn removal_of(&self, directory: InodeId, died_at: Time) -> Result<RemovalTrace> {
         let options = ListOptions { dead: true, until: died_at.next(), ..ListOptions::default() };
         let mut listing = self.list_inode(directory, options);
         let mut last = LastDeaths::new(directory);
@@ -333,25 +333,25 @@ impl Client {
             deaths.push((lost, InodeId::NULL));
         }
         deaths.sort_unstable();
-        Ok(Removal { deaths, began: died_at })
+        Ok(RemovalTrace { deaths, began: died_at })
     }
 }
 
 /// The state of one directory while its removal is traced back in time.
 #[derive(Debug)]
-struct Removal {
+struct RemovalTrace {
     /// The deaths that have not been examined yet, oldest first.
     deaths: Vec<(Time, InodeId)>,
     /// The earliest known start of the removal.
     began: Time,
 }
 
-impl Removal {
+impl RemovalTrace {
     /// Goes back to the next subdirectory that was deleted as part of the removal. Returns `None` once there
     /// is a gap of more than a minute between deaths.
     fn next_directory(&mut self) -> Option<(Time, InodeId)> {
         while let Some((died_at, target)) = self.deaths.pop() {
-            if self.began.since(died_at) > ONE_REMOVAL {
+            if self.began.since(died_at) > REMOVAL_GAP_MAX {
                 self.deaths.clear();
                 return None;
             }
@@ -436,13 +436,13 @@ mod tests {
     use eggs_proto::{InodeType, ShardId};
 
     #[test]
-    fn a_removal_ends_where_a_minute_passed_without_a_death() {
+    fn removal_trace_stops_at_one_minute_gap() {
         let second = 1_000_000_000;
         let [file, directory] =
             [InodeType::File, InodeType::Directory].map(|kind| InodeId::new(kind, ShardId(1), 7));
         let at = |seconds: u64| Time(seconds * second);
         let deaths = vec![(at(10), directory), (at(100), file), (at(150), directory), (at(200), file)];
-        let mut removal = Removal { deaths, began: at(210) };
+        let mut removal = RemovalTrace { deaths, began: at(210) };
         assert_eq!(removal.next_directory(), Some((at(150), directory)));
         assert_eq!(removal.next_directory(), None);
         assert_eq!(removal.began, at(100));

@@ -84,7 +84,7 @@ impl Directory {
                 };
                 for (name, ops) in batch.iter().zip(&ops) {
                     let first = self.deletion_of(name, answers.by_ref().take(ops.len()).collect());
-                    results.push(self.mark_beside(name, first, owner).await);
+                    results.push(self.mark_under_second_name(name, first, owner).await);
                 }
             }
             results
@@ -119,7 +119,12 @@ impl Directory {
 
     /// Puts the delete marker under the key's second name if the first name is taken by something other than
     /// a file.
-    async fn mark_beside(&self, name: &Bytes, first: Deletion, owner: NewAttributes) -> Result<Marked> {
+    async fn mark_under_second_name(
+        &self,
+        name: &Bytes,
+        first: Deletion,
+        owner: NewAttributes,
+    ) -> Result<Marked> {
         let is_taken = first.marker.as_ref().is_err_and(ClientError::is_exists);
         let Some(second) = other_of_key(name).filter(|_| is_taken) else { return first.finish() };
         let ops = deletion(self.inode, name, &second.into(), owner);
@@ -186,7 +191,7 @@ impl<'a> Internal<'a> {
                     self.drop_version(&place, name, gone.id, None).await?;
                     continue;
                 }
-                match self.0.carry_out(&plan, left.as_ref(), &what).await {
+                match self.0.execute_drop_plan(&plan, left.as_ref(), &what).await {
                     Ok(()) if plan.is_partial => {}
                     Ok(()) => {
                         if let Some(original) = copied {
@@ -292,7 +297,7 @@ impl Client {
     }
 
     /// Executes a drop plan. `left` is the newest version that remains.
-    async fn carry_out(&self, plan: &Dropping, left: Option<&KeyVersion>, what: &str) -> Result<()> {
+    async fn execute_drop_plan(&self, plan: &Dropping, left: Option<&KeyVersion>, what: &str) -> Result<()> {
         let mut is_dropped = false;
         let sent = async {
             for op in &plan.ops {

@@ -33,11 +33,11 @@ pub struct KeyPlace {
     /// The former directories for each component of the path.
     deaths: Vec<Vec<Death>>,
     /// The names under which directories were moved to the path or to one of its ancestors.
-    arrivals: Vec<Arrival>,
+    arrivals: Vec<DirectoryArrival>,
 }
 
 #[derive(Debug, Clone)]
-struct Arrival {
+struct DirectoryArrival {
     at: u64,
     parent: InodeId,
     name: Bytes,
@@ -114,7 +114,7 @@ impl KeyPlace {
             let (reached, former) = try_join(self.living_below(name), self.former_below(name)).await?;
             let mut found = KeyPlace { living: None, stays: Vec::new(), ..self.clone() };
             found.place = Place { versioned: self.place.versioned.clone(), ..Place::default() };
-            let arrival = |parent, at| (at != 0).then(|| Arrival { at, parent, name: name.clone() });
+            let arrival = |parent, at| (at != 0).then(|| DirectoryArrival { at, parent, name: name.clone() });
             if let Some((parent, reached)) = self.place.living.zip(reached) {
                 found.stays = self.stays_of_living(parent, name, &reached).await?;
                 let of_predecessors = found.stays.iter().skip(1).map(|stay| stay.time.since);
@@ -128,7 +128,7 @@ impl KeyPlace {
                 found.living = Some(reached.directory);
             }
             let mut deaths = Vec::new();
-            for Former { parent, entry, stay } in former {
+            for FormerDirectory { parent, entry, stay } in former {
                 // A directory that is being removed or undeleted concurrently may appear in both replies.
                 let is_known = |known: &Stay| {
                     known.directory == stay.directory && !known.time.within(stay.time).is_empty()
@@ -149,7 +149,7 @@ impl KeyPlace {
     /// unversioned location, where no key showed their files.
     pub(super) async fn claim_unversioned_times(&mut self) -> Result<()> {
         let upkeep = Upkeep::new(&self.client);
-        for Arrival { at, parent, name } in &self.arrivals {
+        for DirectoryArrival { at, parent, name } in &self.arrivals {
             // An earlier arrival on the path may limit the same stays.
             let earlier =
                 self.arrivals.iter().map(|other| other.at).filter(|other| other < at).max().unwrap_or(0);
@@ -237,7 +237,7 @@ impl KeyPlace {
     }
 
     /// Returns the directories that formerly had `name` in any directory of this place, most recent first.
-    async fn former_below(&self, name: &Bytes) -> Result<Vec<Former>> {
+    async fn former_below(&self, name: &Bytes) -> Result<Vec<FormerDirectory>> {
         let began = self.place.versioned.as_ref().map_or(Time::MAX, began_at);
         let search = |above: Stay| async move {
             let parent = above.directory;
@@ -247,7 +247,7 @@ impl KeyPlace {
             } else {
                 directories_named(&self.client, parent, name, since).await?
             };
-            let former = |entry| Some(Former { parent, stay: above.below(&entry)?, entry });
+            let former = |entry| Some(FormerDirectory { parent, stay: above.below(&entry)?, entry });
             Result::Ok(entries.into_iter().filter_map(former).collect::<Vec<_>>())
         };
         let searches = self.stays.iter().copied().map(search).collect::<Vec<_>>();
@@ -259,7 +259,7 @@ impl KeyPlace {
 }
 
 /// A directory that used to be at a path.
-struct Former {
+struct FormerDirectory {
     parent: InodeId,
     entry: pb::Entry,
     stay: Stay,

@@ -10,7 +10,7 @@ use crate::Client;
 use crate::contents::reader::FileReader;
 use crate::error::{ClientError, Result, if_found};
 use crate::internal::Internal;
-use crate::names::path::Path;
+use crate::names::path::ParsedPath;
 use crate::types::Metadata;
 use crate::upkeep::Upkeep;
 
@@ -162,11 +162,11 @@ impl Client {
     /// Splits a path into the place of its parent directory and its last component.
     pub(super) async fn key_of(&self, path: &[u8]) -> Result<(KeyPlace, Bytes)> {
         let is_root = || ClientError::of(ShardError::IsDirectory, "/");
-        let (mut above, name) = Path::parse(path)?.split().ok_or_else(is_root)?;
+        let (mut above, name) = ParsedPath::parse(path)?.split().ok_or_else(is_root)?;
         let parent =
             above.names.iter().flat_map(|name| [b"/", &name[..]].concat()).chain(*b"/").collect::<Vec<_>>();
         if let Some(real) = if_found(self.real_path(parent).await)? {
-            above = Path::parse(&real)?;
+            above = ParsedPath::parse(&real)?;
         }
         let root = self.directory("/").await?;
         Ok((Internal(self).key_place(&root, &above.names).await?, name))

@@ -274,7 +274,7 @@ impl Client {
     ) -> Result<()> {
         let set = set.to_wire();
         if !self.shared.map().has_level_past && set.daily.or(set.weekly).is_none() {
-            return self.set_retention_as_before(directory, &set, unset).await;
+            return self.set_legacy_retention(directory, &set, unset).await;
         }
         let unset = unset.iter().map(|&word| word as u32).collect();
         let op =
@@ -305,12 +305,7 @@ impl Client {
 
     /// Stores a retention policy in its old format, which is used until all hosts are upgraded. The policy
     /// has no effect until then.
-    async fn set_retention_as_before(
-        &self,
-        directory: InodeId,
-        set: &pb::Kept,
-        unset: &[Word],
-    ) -> Result<()> {
+    async fn set_legacy_retention(&self, directory: InodeId, set: &pb::Kept, unset: &[Word]) -> Result<()> {
         let own = self
             .stat_inode(directory)
             .await?

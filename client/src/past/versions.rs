@@ -13,8 +13,8 @@ use eggs_proto::names::ANCHORED;
 use eggs_proto::{InodeId, Time, pb};
 
 use crate::error::Result;
-use crate::names::listing::{Listed, Listing};
-use crate::names::removals::said_to_begin;
+use crate::names::listing::{DetailedEntry, Listing};
+use crate::names::removals::removal_start_time;
 use crate::types::{ListOptions, Metadata};
 use crate::{Client, Directory, View};
 
@@ -54,7 +54,7 @@ impl Version {
     pub fn last_there(&self) -> Option<Time> {
         let last = Time(self.died_at?.0 - 1);
         let directory = self.metadata.as_ref().filter(|_| !matches!(self.went, Some(Went::To(_))));
-        let began = directory.and_then(|directory| said_to_begin(directory, self.created_at..=last));
+        let began = directory.and_then(|directory| removal_start_time(directory, self.created_at..=last));
         Some(began.unwrap_or(last))
     }
 }
@@ -105,10 +105,10 @@ pub struct Versions {
     here: OtherName,
     what: Arc<str>,
     /// Entries that were read but not yet returned, newest first.
-    ready: VecDeque<Listed>,
+    ready: VecDeque<DetailedEntry>,
     /// The target and creation time of the most recently returned version.
     newer: Option<(InodeId, Time)>,
-    back: Back,
+    back: ReverseCursor,
     /// Set while iterating over a period in which a hard link had the name: the remainder of that period, and
     /// the versions in the link's anchor.
     linked: Option<Box<(Version, Versions)>>,
@@ -170,7 +170,7 @@ impl View {
             ready: living.into(),
             newer: None,
             linked: None,
-            back: Back { before: newest.next().0, step: u64::MAX },
+            back: ReverseCursor { before: newest.next().0, step: u64::MAX },
         })
     }
 }
@@ -265,7 +265,7 @@ impl Versions {
     }
 
     /// Reads the next page of deaths, oldest first. Returns `None` if they do not fit in one page.
-    async fn read(&self) -> Result<Option<Vec<Listed>>> {
+    async fn read(&self) -> Result<Option<Vec<DetailedEntry>>> {
         let OtherName { directory, name } = &self.here;
         let options = ListOptions {
             dead: true,
@@ -282,7 +282,7 @@ impl Versions {
             let page = listing.fetch_listed().await?;
             let all = deaths.len() + page.len();
             // The listing is by prefix, but longer names sort after the exact name.
-            let is_next = |death: &Listed| {
+            let is_next = |death: &DetailedEntry| {
                 death.entry.name == *name && death.entry.died_at < Some(Time(self.back.before))
             };
             deaths.extend(page.into_iter().take_while(is_next));
@@ -295,7 +295,7 @@ impl Versions {
 }
 
 /// Determines how a version got its name. `older` is the target and time of death of the previous version.
-fn came(listed: &Listed, here: &OtherName, older: Option<(InodeId, Option<Time>)>) -> Came {
+fn came(listed: &DetailedEntry, here: &OtherName, older: Option<(InodeId, Option<Time>)>) -> Came {
     match (listed.came_from.as_ref().map(OtherName::of), older) {
         (Some(from), _) if from == *here => Came::Undeleted,
         (Some(from), _) if from.directory.is_anchor() => Came::Created,
@@ -307,7 +307,7 @@ fn came(listed: &Listed, here: &OtherName, older: Option<(InodeId, Option<Time>)
 }
 
 /// Determines how a version lost its name. `newer` is the target and creation time of the next version.
-fn went(listed: &Listed, newer: Option<(InodeId, Time)>) -> Option<Went> {
+fn went(listed: &DetailedEntry, newer: Option<(InodeId, Time)>) -> Option<Went> {
     let died_at = listed.entry.died_at?;
     Some(match (&listed.went_to, newer) {
         (Some(to), _) if InodeId(to.directory).is_anchor() => Went::Replaced,
@@ -321,14 +321,14 @@ fn went(listed: &Listed, newer: Option<(InodeId, Time)>) -> Option<Went> {
 
 /// A cursor that pages backwards in time through the deaths of a name.
 #[derive(Debug)]
-struct Back {
+struct ReverseCursor {
     /// Deaths before this instant have not been read yet.
     before: u64,
     /// How long before `before` the next page begins, in nanoseconds.
     step: u64,
 }
 
-impl Back {
+impl ReverseCursor {
     /// Returns the instant after which the next page begins. No entry died in the first nanosecond of 1970.
     fn after(&self) -> Time {
         Time(self.before.saturating_sub(self.step).max(1))
@@ -366,7 +366,7 @@ mod tests {
         OtherName { directory: InodeId::ROOT, name: "f".into() }
     }
 
-    fn listed(target: u64, created_at: u64, died_at: u64, owned: bool) -> Listed {
+    fn listed(target: u64, created_at: u64, died_at: u64, owned: bool) -> DetailedEntry {
         let entry = Entry {
             name: "f".into(),
             target: inode(target),
@@ -375,13 +375,13 @@ mod tests {
             owned,
             metadata: None,
         };
-        Listed { ended_by: None, entry, came_from: None, went_to: None, locked_by: 0, version: None }
+        DetailedEntry { ended_by: None, entry, came_from: None, went_to: None, locked_by: 0, version: None }
     }
 
     #[test]
-    fn how_versions_came_and_went_is_told_by_their_neighbours() {
-        let older = |listed: &Listed| Some((listed.entry.target, listed.entry.died_at));
-        let newer = |listed: &Listed| Some((listed.entry.target, listed.entry.created_at));
+    fn origin_and_fate_are_derived_from_adjacent_versions() {
+        let older = |listed: &DetailedEntry| Some((listed.entry.target, listed.entry.died_at));
+        let newer = |listed: &DetailedEntry| Some((listed.entry.target, listed.entry.created_at));
         // Created, replaced, deleted, undeleted.
         let one = listed(1, 10, 20, true);
         let two = listed(2, 20, 30, false);
@@ -402,16 +402,17 @@ mod tests {
         let wire = |name: &OtherName| {
             Some(pb::OtherName { directory: name.directory.0, name: name.name.clone(), died_at: 0 })
         };
-        let moved = Listed { came_from: wire(&other), went_to: wire(&other), ..listed(3, 20, 60, false) };
+        let moved =
+            DetailedEntry { came_from: wire(&other), went_to: wire(&other), ..listed(3, 20, 60, false) };
         assert_eq!(came(&moved, &here(), older(&one)), Came::From(other.clone()));
         assert_eq!(went(&moved, newer(&listed(4, 60, 0, true))), Some(Went::To(other)));
-        let back = Listed { came_from: wire(&here()), ..listed(1, 50, 0, true) };
+        let back = DetailedEntry { came_from: wire(&here()), ..listed(1, 50, 0, true) };
         assert_eq!(came(&back, &here(), older(&two)), Came::Undeleted);
     }
 
     /// Reads pages as [`Versions`] does, and returns the number of pages needed.
     fn read_back(deaths: &[u64], newest: u64) -> usize {
-        let mut back = Back { before: newest + 1, step: u64::MAX };
+        let mut back = ReverseCursor { before: newest + 1, step: u64::MAX };
         let mut seen = Vec::new();
         let mut pages = 0;
         while !back.is_over() {

@@ -7,11 +7,11 @@ use eggs_proto::retention::{ALL_TIME, Lifetime};
 use eggs_proto::{InodeId, Time};
 use futures_util::future::BoxFuture;
 
-use super::handover::{Handover, Pair};
+use super::handover::{Handover, HandoverPair};
 use crate::AttributeChanges;
 use crate::error::{ClientError, Refusal, Result, if_found};
 use crate::internal::Internal;
-use crate::names::locked_keys::Leaving;
+use crate::names::locked_keys::DepartingEntry;
 use crate::{Client, Directory, ListOptions, Metadata};
 
 fn age_ns(word: Lifetime, policies: Option<&Policies>) -> u64 {
@@ -39,7 +39,7 @@ pub(crate) fn check_staged(staged: &Metadata, there: &Policies, what: &str) -> R
 impl Handover {
     /// If the policies of `pair` implement a lifecycle rule, copies the rule's marker attributes from the old
     /// directories on its path to the new ones.
-    pub(super) async fn copy_marks_of_rule(&self, pair: &Pair) -> Result<()> {
+    pub(super) async fn copy_marks_of_rule(&self, pair: &HandoverPair) -> Result<()> {
         if !deletes(Some(&pair.old.policies)) {
             return Ok(());
         }
@@ -66,7 +66,7 @@ impl Client {
     /// directory that has a longer one.
     pub(crate) fn check_expiry_stays<'a>(
         &'a self,
-        leaving: Leaving<'a>,
+        leaving: DepartingEntry<'a>,
         (new_parent, new_name): (InodeId, &'a [u8]),
         what: &'a str,
     ) -> BoxFuture<'a, Result<()>> {

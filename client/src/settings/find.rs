@@ -8,7 +8,7 @@ use eggs_proto::{InodeId, pb};
 use futures_util::future::{BoxFuture, try_join};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
-use super::policies::Policy;
+use super::policies::SinglePolicy;
 use crate::Client;
 use crate::error::{ClientError, Result, if_found};
 use crate::names::breadth_first::DIRECTORIES_AT_ONCE;
@@ -21,7 +21,7 @@ const WAVE: usize = 16 * DIRECTORIES_AT_ONCE;
 
 /// The settings of one directory.
 #[derive(Debug)]
-pub(super) struct Settings {
+pub(super) struct DirectorySettings {
     pub directory: InodeId,
     /// The path from the top of the tree, with a slash before each name. Truncated to the maximum path
     /// length.
@@ -35,9 +35,9 @@ pub(super) struct Settings {
     pub registered: pb::RegisteredSettings,
 }
 
-impl Settings {
+impl DirectorySettings {
     pub fn has(&self, setting: Setting) -> bool {
-        let policies = || Policy::all_of(&self.policies).into_iter().map(|(_, policy)| policy);
+        let policies = || SinglePolicy::all_of(&self.policies).into_iter().map(|(_, policy)| policy);
         match setting {
             Setting::Quota => policies().any(|policy| policy.is_quota()),
             Setting::Policies => policies().any(|policy| !policy.is_quota()),
@@ -59,7 +59,7 @@ impl Settings {
 /// The directories of a tree that have settings.
 #[derive(Debug, Default)]
 pub(super) struct TreeSettings {
-    pub directories: Vec<Settings>,
+    pub directories: Vec<DirectorySettings>,
     /// Whether a handover into or out of the tree is still in progress.
     pub is_changing: bool,
 }
@@ -81,7 +81,7 @@ impl Client {
     pub fn settings_in_tree(&self, top: InodeId) -> BoxFuture<'_, Result<BTreeSet<Setting>>> {
         Box::pin(async move {
             let tree = self.tree_settings(top).await?;
-            Ok(tree.directories.iter().flat_map(Settings::kinds).collect())
+            Ok(tree.directories.iter().flat_map(DirectorySettings::kinds).collect())
         })
     }
 
@@ -156,7 +156,11 @@ impl Client {
     }
 
     /// Reads the settings that the directory's shard stores. [`Client::add_registered`] adds the rest.
-    pub(super) async fn shard_settings(&self, directory: InodeId, path: Vec<u8>) -> Result<Settings> {
+    pub(super) async fn shard_settings(
+        &self,
+        directory: InodeId,
+        path: Vec<u8>,
+    ) -> Result<DirectorySettings> {
         let has_keys = async {
             if !self.shared.map().has_level_placeholders {
                 return Ok(false);
@@ -165,7 +169,7 @@ impl Client {
             Ok(!self.shared.ask_about(directory, op).await?.keys.is_empty())
         };
         let (attributes, has_keys) = try_join(self.wire_attributes(directory), has_keys).await?;
-        Ok(Settings {
+        Ok(DirectorySettings {
             directory,
             path,
             parent: InodeId(attributes.parent.unwrap_or_default()),
@@ -179,9 +183,9 @@ impl Client {
 
     /// Adds the settings that the registry stores. Returns whether an unfinished handover involves one of the
     /// directories.
-    pub(super) async fn add_registered(&self, directories: &mut [Settings]) -> Result<bool> {
+    pub(super) async fn add_registered(&self, directories: &mut [DirectorySettings]) -> Result<bool> {
         if !self.has_handovers().await? {
-            return self.add_registered_as_before(directories).await.map(|()| false);
+            return self.add_registered_legacy(directories).await.map(|()| false);
         }
         let mut is_changing = false;
         for some in directories.chunks_mut(DIRECTORIES_MAX) {
@@ -202,7 +206,7 @@ impl Client {
 
     /// Adds the registry's settings while some hosts are not upgraded. Finds only grants, and the exports
     /// that the caller may list.
-    async fn add_registered_as_before(&self, directories: &mut [Settings]) -> Result<()> {
+    async fn add_registered_legacy(&self, directories: &mut [DirectorySettings]) -> Result<()> {
         if !self.shared.map().has_level_placeholders {
             return Ok(());
         }

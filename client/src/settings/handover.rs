@@ -21,12 +21,12 @@ use eggs_proto::settings::{DIRECTORIES_MAX, Setting};
 use eggs_proto::{InodeId, ShardError, Time, pb};
 use futures_util::future::BoxFuture;
 
-use super::find::Settings;
+use super::find::DirectorySettings;
 use super::keys::KeyMove;
-use super::policies::Policy;
+use super::policies::SinglePolicy;
 use crate::Client;
 use crate::error::{ClientError, Result, if_found};
-use crate::names::path::Path;
+use crate::names::path::ParsedPath;
 use crate::types::Replace;
 
 /// A policy or other directory setting that no longer applies at its path.
@@ -48,9 +48,9 @@ pub struct Handover {
     pub(super) request: pb::Handover,
     pub(super) old: pb::NamedDirectory,
     pub(super) new: pb::NamedDirectory,
-    pub(super) pairs: Vec<Pair>,
+    pub(super) pairs: Vec<HandoverPair>,
     /// Directories that have settings but no successor. Their settings end as they would with `rm -r`.
-    pub(super) unpaired: Vec<Settings>,
+    pub(super) unpaired: Vec<DirectorySettings>,
     /// Whether another handover of the old tree is in progress, in which case the plan may be missing
     /// settings.
     pub(super) is_changing: bool,
@@ -61,22 +61,22 @@ pub struct Handover {
 
 /// A directory with settings, and its successor as it was before the handover.
 #[derive(Debug)]
-pub(super) struct Pair {
-    pub old: Settings,
-    pub new: Settings,
+pub(super) struct HandoverPair {
+    pub old: DirectorySettings,
+    pub new: DirectorySettings,
 }
 
-impl Pair {
+impl HandoverPair {
     /// Returns the policies that the successor lacks, and will receive.
-    pub fn missing(&self) -> Vec<Policy> {
-        let own = Policy::all_of(&self.new.policies);
-        let old = Policy::all_of(&self.old.policies).into_iter();
+    pub fn missing(&self) -> Vec<SinglePolicy> {
+        let own = SinglePolicy::all_of(&self.new.policies);
+        let old = SinglePolicy::all_of(&self.old.policies).into_iter();
         old.filter(|(name, _)| own.iter().all(|own| own.0 != *name)).map(|(_, policy)| policy).collect()
     }
 
     /// Copies the history of the versioning policy to the successor, so that the old directory's versions
     /// keep their ids. Requires a cluster admin.
-    async fn give_past_of_versioning(&self, client: &Client) -> Result<()> {
+    async fn copy_versioning_history(&self, client: &Client) -> Result<()> {
         let Some(old) = pb::Versioning::of(&self.old.policies) else { return Ok(()) };
         let directory = self.new.directory;
         let op = pb::SetRetention {
@@ -89,14 +89,16 @@ impl Pair {
 
     /// Returns the policies that the successor lacks, as the bit set that the registry records.
     pub fn missing_bits(&self) -> pb::CopiedPolicies {
-        let bits = |of: &Settings| Policy::with_bits(&of.policies).iter().map(|(bit, _)| bit).sum::<u32>();
+        let bits = |of: &DirectorySettings| {
+            SinglePolicy::with_bits(&of.policies).iter().map(|(bit, _)| bit).sum::<u32>()
+        };
         pb::CopiedPolicies { directory: self.new.directory.0, policies: bits(&self.old) & !bits(&self.new) }
     }
 
     /// Returns the old policies for which the successor has its own, different value.
-    pub fn overridden(&self) -> Vec<(&'static str, Policy)> {
-        let own = Policy::all_of(&self.new.policies);
-        let mut old = Policy::all_of(&self.old.policies);
+    pub fn overridden(&self) -> Vec<(&'static str, SinglePolicy)> {
+        let own = SinglePolicy::all_of(&self.new.policies);
+        let mut old = SinglePolicy::all_of(&self.old.policies);
         old.retain(|(name, policy)| own.iter().any(|own| own.0 == *name && own.1 != *policy));
         old
     }
@@ -122,7 +124,8 @@ impl Handover {
                 }
             }
             client.add_registered(&mut successors).await?;
-            let pairs = paired.into_iter().zip(successors).map(|(old, new)| Pair { old, new }).collect();
+            let pairs =
+                paired.into_iter().zip(successors).map(|(old, new)| HandoverPair { old, new }).collect();
             let is_changing = tree.is_changing;
             Ok(Handover {
                 client: client.clone(),
@@ -143,7 +146,7 @@ impl Handover {
     }
 
     /// Returns whether the versions of the old directory stay at their keys.
-    pub(super) fn keeps_versions(&self, pair: &Pair) -> bool {
+    pub(super) fn keeps_versions(&self, pair: &HandoverPair) -> bool {
         !self.is_move()
             && self.client.shared.map().has_level_drives
             && pb::Versioning::of(&pair.old.policies).is_some()
@@ -162,7 +165,7 @@ impl Handover {
     /// Returns the settings that will not stay at their paths.
     pub(crate) fn dropped(&self) -> Vec<DroppedPolicy> {
         let mut dropped = self.denied.clone();
-        let mut add = |old: &Settings, policy, reason: &str| {
+        let mut add = |old: &DirectorySettings, policy, reason: &str| {
             let path = [&self.request.path[..], &old.path].concat();
             dropped.push(DroppedPolicy { path, policy, reason: reason.to_owned() });
         };
@@ -176,7 +179,7 @@ impl Handover {
             let is_too_long = old.path.len() >= PATH_BYTES_MAX;
             let reason =
                 if is_too_long { "its path is too long" } else { "the new tree has no such directory" };
-            for (name, _) in Policy::all_of(&old.policies) {
+            for (name, _) in SinglePolicy::all_of(&old.policies) {
                 add(old, name, reason);
             }
             for setting in old.kinds() {
@@ -200,7 +203,7 @@ impl Handover {
     /// Returns the areas with which parts of the new tree must be marked, and for each, whether its top
     /// directory already had the mark.
     pub fn areas(&self) -> Vec<(pb::Area, bool)> {
-        let area = |Pair { old, new }: &Pair| {
+        let area = |HandoverPair { old, new }: &HandoverPair| {
             let number = old.registered.area;
             (
                 pb::Area { number, directory: new.directory.0, ..Default::default() },
@@ -216,7 +219,7 @@ impl Handover {
             for pair in &self.pairs {
                 let what = self.what(&pair.old.path);
                 if self.keeps_versions(pair) {
-                    pair.give_past_of_versioning(&self.client).await.map_err(|error| error.on(&what))?;
+                    pair.copy_versioning_history(&self.client).await.map_err(|error| error.on(&what))?;
                 }
                 for policy in pair.missing() {
                     policy.set(&self.client, pair.new.directory).await.map_err(|error| error.on(&what))?;
@@ -276,13 +279,13 @@ impl Handover {
             for copied in &self.request.copied {
                 let directory = InodeId(copied.directory);
                 let Some(found) = if_found(client.wire_attributes(directory).await)? else { continue };
-                for (bit, policy) in Policy::with_bits(&found.policies.unwrap_or_default()) {
+                for (bit, policy) in SinglePolicy::with_bits(&found.policies.unwrap_or_default()) {
                     if copied.policies & bit != 0 {
                         if_found(policy.unset(client, directory).await)?;
                     }
                 }
             }
-            for Pair { old, new } in &self.pairs {
+            for HandoverPair { old, new } in &self.pairs {
                 if old.has_keys && new.has_keys {
                     let keys = KeyMove::new(
                         client.names_in(old.directory, "")?,
@@ -308,8 +311,8 @@ impl Handover {
             }
             let new_start = above_new.start();
             let old_start = client.directory_inode(InodeId(old.parent)).await?.start();
-            let one = (&new_start, Path::default().join(&new.name), &what[..]);
-            let other = (&old_start, Path::default().join(&old.name), &what[..]);
+            let one = (&new_start, ParsedPath::default().join(&new.name), &what[..]);
+            let other = (&old_start, ParsedPath::default().join(&old.name), &what[..]);
             let exchanged = client.exchange_from(one, other, Some((InodeId(new.inode), InodeId(old.inode))));
             exchanged.await.map_err(|error| error.on(&what))
         })
@@ -372,7 +375,7 @@ pub(super) async fn leads_to(client: &Client, directory: u64, name: &[u8], inode
 
 /// Returns the settings of the directory at `path` below `top`. Symbolic links are not followed, because they
 /// may lead out of the tree.
-async fn successor(client: &Client, top: InodeId, path: &[u8]) -> Result<Settings> {
+async fn successor(client: &Client, top: InodeId, path: &[u8]) -> Result<DirectorySettings> {
     let mut here = top;
     for name in path.split(|&byte| byte == b'/').skip(1) {
         if path.len() < PATH_BYTES_MAX {

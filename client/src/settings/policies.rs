@@ -15,7 +15,7 @@ use crate::types::{KeptPast, Policies, PolicyKind};
 
 /// A single policy or quota that is set on a directory.
 #[derive(Debug, PartialEq)]
-pub(super) enum Policy {
+pub(super) enum SinglePolicy {
     Layout(PolicyKind, Box<Policies>),
     Kept(Word, KeptPast),
     Locked(bool),
@@ -26,21 +26,21 @@ pub(super) enum Policy {
     Versioning(VersioningChange),
 }
 
-impl Policy {
+impl SinglePolicy {
     /// Returns the policies that are set on a directory, with their names.
-    pub fn all_of(own: &Policies) -> Vec<(&'static str, Policy)> {
-        Policy::table(own).into_iter().filter_map(|(name, policy)| Some((name, policy?))).collect()
+    pub fn all_of(own: &Policies) -> Vec<(&'static str, SinglePolicy)> {
+        SinglePolicy::table(own).into_iter().filter_map(|(name, policy)| Some((name, policy?))).collect()
     }
 
     /// Returns the policies that are set on a directory, with their bits in [`pb::CopiedPolicies`].
-    pub fn with_bits(own: &Policies) -> Vec<(u32, Policy)> {
-        let numbered = Policy::table(own).into_iter().enumerate();
+    pub fn with_bits(own: &Policies) -> Vec<(u32, SinglePolicy)> {
+        let numbered = SinglePolicy::table(own).into_iter().enumerate();
         numbered.filter_map(|(index, (_, policy))| Some((1 << index, policy?))).collect()
     }
 
     /// Lists every kind of policy with its value in `own`. The patterns have no wildcards, so a new policy
     /// cannot be forgotten. Add new policies at the end, because the positions are persisted.
-    fn table(own: &Policies) -> [(&'static str, Option<Policy>); 17] {
+    fn table(own: &Policies) -> [(&'static str, Option<SinglePolicy>); 17] {
         let Policies { span, block, stripe, snapshot: _, retention: _ } = own.clone();
         let pb::Retention { kept, share, tiers, quotas, versioning: _, before: _, defaults: _ } =
             retention::own(own).unwrap_or_default();
@@ -50,12 +50,12 @@ impl Policy {
         let time = keep_ns.map(Duration::from_nanos);
 
         let layout =
-            |kind, value| (value != Policies::default()).then(|| Policy::Layout(kind, Box::new(value)));
-        let kept = |word, value| (value != KeptPast::default()).then_some(Policy::Kept(word, value));
-        let tiers = |value: pb::Tiers| value.if_set().map(Policy::Tiers);
-        let quota = |quota: &pb::Quota| Policy::Quota(Limits::from_wire(*quota));
+            |kind, value| (value != Policies::default()).then(|| SinglePolicy::Layout(kind, Box::new(value)));
+        let kept = |word, value| (value != KeptPast::default()).then_some(SinglePolicy::Kept(word, value));
+        let tiers = |value: pb::Tiers| value.if_set().map(SinglePolicy::Tiers);
+        let quota = |quota: &pb::Quota| SinglePolicy::Quota(Limits::from_wire(*quota));
         let lifetime =
-            |word: Lifetime, ns: Option<u64>| (word.name(), ns.map(|ns| Policy::Lifetime(word, ns)));
+            |word: Lifetime, ns: Option<u64>| (word.name(), ns.map(|ns| SinglePolicy::Lifetime(word, ns)));
         let versioning = pb::Versioning::of(own)
             .map(|own| if own.is_on() { VersioningChange::On } else { VersioningChange::Suspend });
         [
@@ -66,68 +66,70 @@ impl Policy {
             ("versions", kept(Word::Versions, KeptPast { versions, ..Default::default() })),
             ("daily", kept(Word::Daily, KeptPast { daily, ..Default::default() })),
             ("weekly", kept(Word::Weekly, KeptPast { weekly, ..Default::default() })),
-            ("share", share.map(Policy::Share)),
+            ("share", share.map(SinglePolicy::Share)),
             ("cloud", tiers(pb::Tiers { cloud_ns, ..Default::default() })),
             ("local", tiers(pb::Tiers { local_ns, ..Default::default() })),
             ("spill", tiers(pb::Tiers { spill, ..Default::default() })),
             ("quota", quotas.first().map(quota)),
-            ("locked", locked.map(Policy::Locked)),
+            ("locked", locked.map(SinglePolicy::Locked)),
             lifetime(Lifetime::Noncurrent, noncurrent_ns),
             lifetime(Lifetime::Expire, expire_ns),
             // `object-lock` comes first because it must be unset before `versioning`.
             lifetime(Lifetime::ObjectLock, object_lock_ns),
-            ("versioning", versioning.map(Policy::Versioning)),
+            ("versioning", versioning.map(SinglePolicy::Versioning)),
         ]
     }
 
     pub fn is_quota(&self) -> bool {
-        matches!(self, Policy::Quota(_))
+        matches!(self, SinglePolicy::Quota(_))
     }
 
     /// Returns whether the policy can be set by an admin of its directory, but not by a writer.
-    pub fn is_of_admin(&self) -> bool {
-        !matches!(self, Policy::Layout(..) | Policy::Tiers(_) | Policy::Quota(_))
+    pub fn requires_admin(&self) -> bool {
+        !matches!(self, SinglePolicy::Layout(..) | SinglePolicy::Tiers(_) | SinglePolicy::Quota(_))
     }
 
     /// Adds the parts of this policy that determine who may end it to `policies`.
     pub fn add_to(&self, policies: &mut Policies) {
         match *self {
-            Policy::Kept(_, kept) => policies.retention.get_or_insert_default().kept = Some(kept.to_wire()),
-            Policy::Locked(locked) => {
+            SinglePolicy::Kept(_, kept) => {
+                policies.retention.get_or_insert_default().kept = Some(kept.to_wire())
+            }
+            SinglePolicy::Locked(locked) => {
                 policies.retention.get_or_insert_default().kept.get_or_insert_default().locked = Some(locked);
             }
-            Policy::Share(share) => policy::set_share(policies, Some(share)),
-            Policy::Quota(limits) => totals::set_quota(policies, limits.to_wire(InodeId::NULL)),
-            Policy::Lifetime(word, ns) => {
+            SinglePolicy::Share(share) => policy::set_share(policies, Some(share)),
+            SinglePolicy::Quota(limits) => totals::set_quota(policies, limits.to_wire(InodeId::NULL)),
+            SinglePolicy::Lifetime(word, ns) => {
                 word.put(policies.retention.get_or_insert_default().kept.get_or_insert_default(), Some(ns));
             }
-            Policy::Versioning(_) => {
+            SinglePolicy::Versioning(_) => {
                 policies.retention.get_or_insert_default().versioning = Some(pb::Versioning::default());
             }
-            Policy::Layout(..) | Policy::Tiers(_) => {}
+            SinglePolicy::Layout(..) | SinglePolicy::Tiers(_) => {}
         }
     }
 
     pub async fn set(&self, client: &Client, directory: InodeId) -> Result<()> {
         match self {
-            Policy::Layout(kind, value) => {
+            SinglePolicy::Layout(kind, value) => {
                 client.set_policy_inode(directory, *kind, Some((**value).clone())).await
             }
-            Policy::Kept(_, kept) => client.set_retention_inode(directory, *kept, &[], false).await,
-            Policy::Locked(locked) => client.set_snapshot_locking_inode(directory, Some(*locked)).await,
-            Policy::Share(share) => client.set_sharing_inode(directory, Some(*share)).await,
-            Policy::Tiers(tiers) => {
+            SinglePolicy::Kept(_, kept) => client.set_retention_inode(directory, *kept, &[], false).await,
+            SinglePolicy::Locked(locked) => client.set_snapshot_locking_inode(directory, Some(*locked)).await,
+            SinglePolicy::Share(share) => client.set_sharing_inode(directory, Some(*share)).await,
+            SinglePolicy::Tiers(tiers) => {
                 let op = pb::SetTiers { directory: directory.0, set: Some(*tiers), unset: None };
                 client.change(directory, Op::SetTiers(op)).await
             }
             // Apply the limit only from now on. Otherwise a writer could destroy the history of any tree by
             // publishing it over a directory with a limit.
-            Policy::Quota(limits) => client.set_limits_since(directory, *limits, client.now()).await,
-            Policy::Lifetime(word, ns) => {
+            SinglePolicy::Quota(limits) => client.set_limits_since(directory, *limits, client.now()).await,
+            SinglePolicy::Lifetime(word, ns) => {
                 let change = LifetimeChange::new().set(*word, Duration::from_nanos(*ns));
                 client.set_lifetimes_inode(directory, &change).await
             }
-            Policy::Versioning(change) => {
+            SinglePolicy::Versioning(change) => {
                 client.set_lifetimes_inode(directory, &LifetimeChange::new().versioning(*change)).await
             }
         }
@@ -135,21 +137,21 @@ impl Policy {
 
     pub async fn unset(&self, client: &Client, directory: InodeId) -> Result<()> {
         match self {
-            Policy::Layout(kind, _) => client.set_policy_inode(directory, *kind, None).await,
-            Policy::Kept(word, _) => {
+            SinglePolicy::Layout(kind, _) => client.set_policy_inode(directory, *kind, None).await,
+            SinglePolicy::Kept(word, _) => {
                 client.set_retention_inode(directory, KeptPast::default(), &[*word], true).await
             }
-            Policy::Locked(_) => client.set_snapshot_locking_inode(directory, None).await,
-            Policy::Share(_) => client.set_sharing_inode(directory, None).await,
-            Policy::Tiers(tiers) => {
+            SinglePolicy::Locked(_) => client.set_snapshot_locking_inode(directory, None).await,
+            SinglePolicy::Share(_) => client.set_sharing_inode(directory, None).await,
+            SinglePolicy::Tiers(tiers) => {
                 let op = pb::SetTiers { directory: directory.0, set: None, unset: Some(*tiers) };
                 client.change(directory, Op::SetTiers(op)).await
             }
-            Policy::Quota(_) => client.set_limits(directory, Limits::default()).await,
-            Policy::Lifetime(word, _) => {
+            SinglePolicy::Quota(_) => client.set_limits(directory, Limits::default()).await,
+            SinglePolicy::Lifetime(word, _) => {
                 client.set_lifetimes_inode(directory, &LifetimeChange::new().unset(*word).at_once(true)).await
             }
-            Policy::Versioning(_) => {
+            SinglePolicy::Versioning(_) => {
                 let change = LifetimeChange::new().versioning(VersioningChange::Unset).at_once(true);
                 client.set_lifetimes_inode(directory, &change).await
             }

@@ -16,13 +16,13 @@ use eggs_proto::settings::{DIRECTORIES_MAX, NO_HANDOVER, Setting};
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, pb};
 use futures_util::future::BoxFuture;
 
-use super::handover::{Handover, Pair};
-use super::policies::Policy;
+use super::handover::{Handover, HandoverPair};
+use super::policies::SinglePolicy;
 use crate::Client;
 use crate::error::{ClientError, Refusal, Result, if_found};
 use crate::internal::Internal;
 use crate::names::locked_keys::{check_may_replace, has_object_lock, refusal};
-use crate::names::path::Path;
+use crate::names::path::ParsedPath;
 use crate::types::{Replace, Resolved};
 
 /// Interval at which the state of a request is polled.
@@ -52,7 +52,7 @@ const REFUSALS: [(Refusal, ShardError); 7] = [
 
 /// How much a handover depends on the janitor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Janitor {
+enum JanitorDependency {
     Unneeded,
     /// The janitor is used if available. Without it, all settings still apply at their paths.
     Preferred,
@@ -60,33 +60,44 @@ enum Janitor {
 }
 
 impl Handover {
-    fn janitor(&self) -> Janitor {
+    fn janitor(&self) -> JanitorDependency {
         // Writers may remove a directory that has a successor, and only the janitor can clear that mark.
         let has_stale_mark = self.pairs.iter().any(|pair| pair.new.has_successor);
         if self.is_changing || has_stale_mark {
-            return Janitor::Needed;
+            return JanitorDependency::Needed;
         }
-        let of_pair = |pair: &Pair| pair.old.kinds().map(|setting| self.janitor_for(setting, pair)).max();
-        self.pairs.iter().filter_map(of_pair).max().unwrap_or(Janitor::Unneeded)
+        let of_pair =
+            |pair: &HandoverPair| pair.old.kinds().map(|setting| self.janitor_for(setting, pair)).max();
+        self.pairs.iter().filter_map(of_pair).max().unwrap_or(JanitorDependency::Unneeded)
     }
 
-    fn janitor_for(&self, setting: Setting, pair @ Pair { old, new }: &Pair) -> Janitor {
-        let policies = Policy::all_of(&old.policies);
-        let is_of_admin = policies.iter().any(|(_, policy)| policy.is_of_admin());
+    fn janitor_for(
+        &self,
+        setting: Setting,
+        pair @ HandoverPair { old, new }: &HandoverPair,
+    ) -> JanitorDependency {
+        let policies = SinglePolicy::all_of(&old.policies);
+        let is_of_admin = policies.iter().any(|(_, policy)| policy.requires_admin());
         let is_admin_of_both = self.role_in(&old.areas).min(self.role_in(&new.areas)) >= Role::Admin;
         match setting {
-            Setting::Quota | Setting::Policies if self.role_in(&[]) >= Role::Admin => Janitor::Unneeded,
-            Setting::Policies if !is_of_admin => Janitor::Unneeded,
+            Setting::Quota | Setting::Policies if self.role_in(&[]) >= Role::Admin => {
+                JanitorDependency::Unneeded
+            }
+            Setting::Policies if !is_of_admin => JanitorDependency::Unneeded,
             // The admin of an area may set all policies except `daily`, `weekly` and `locked`.
-            Setting::Policies if is_admin_of_both && !self.keeps_versions(pair) => Janitor::Preferred,
+            Setting::Policies if is_admin_of_both && !self.keeps_versions(pair) => {
+                JanitorDependency::Preferred
+            }
             // Snapshots and mounts can also be found by path, but a move changes the path.
-            Setting::Snapshots | Setting::Mount if self.is_move() => Janitor::Needed,
-            Setting::Snapshots | Setting::Mount | Setting::Keys | Setting::ShareLinks => Janitor::Preferred,
+            Setting::Snapshots | Setting::Mount if self.is_move() => JanitorDependency::Needed,
+            Setting::Snapshots | Setting::Mount | Setting::Keys | Setting::ShareLinks => {
+                JanitorDependency::Preferred
+            }
             Setting::Quota
             | Setting::Policies
             | Setting::Grants
             | Setting::Export
-            | Setting::AccessKeyRoot => Janitor::Needed,
+            | Setting::AccessKeyRoot => JanitorDependency::Needed,
         }
     }
 
@@ -120,7 +131,7 @@ impl Handover {
             self.drop_denied();
         }
         let janitor = self.janitor();
-        if janitor > Janitor::Unneeded {
+        if janitor > JanitorDependency::Unneeded {
             let why = if !has_handovers {
                 UNTIL_UPGRADED
             } else if self.client.ask_janitor(self.request.clone(), janitor).await? {
@@ -128,7 +139,7 @@ impl Handover {
             } else {
                 WITHOUT_JANITOR
             };
-            if janitor == Janitor::Needed {
+            if janitor == JanitorDependency::Needed {
                 return Err(self.impossible(why));
             }
         }
@@ -158,7 +169,7 @@ impl Handover {
     /// Records that the request has passed its checks, and which policies will be copied. Fails with
     /// `NotFound` if the request was withdrawn.
     pub async fn report_running(&self) -> Result<()> {
-        let mut copied = self.pairs.iter().map(Pair::missing_bits).collect::<Vec<_>>();
+        let mut copied = self.pairs.iter().map(HandoverPair::missing_bits).collect::<Vec<_>>();
         copied.retain(|copied| copied.policies != 0);
         copied.truncate(DIRECTORIES_MAX);
         let report =
@@ -180,7 +191,7 @@ impl<'a> Internal<'a> {
     pub fn check_handover(self, original: &'a [u8], into: Option<InodeId>) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let client = self.0;
-            let path = Path::parse(original)?;
+            let path = ParsedPath::parse(original)?;
             let found = client.at(Time::ZERO).lookup(original).await?;
             // The copy does not exist yet, so the original tree stands in for it.
             let mut request = client.handover_request((&path, &found), (&path, &found));
@@ -196,8 +207,10 @@ impl<'a> Internal<'a> {
                 handover.check().await?;
             }
             match handover.janitor() {
-                Janitor::Needed if !client.has_handovers().await? => Err(handover.impossible(UNTIL_UPGRADED)),
-                Janitor::Needed if into.is_some() && !client.has_janitor().await? => {
+                JanitorDependency::Needed if !client.has_handovers().await? => {
+                    Err(handover.impossible(UNTIL_UPGRADED))
+                }
+                JanitorDependency::Needed if into.is_some() && !client.has_janitor().await? => {
                     Err(handover.impossible(WITHOUT_JANITOR))
                 }
                 _ => Ok(()),
@@ -232,10 +245,10 @@ impl Client {
         Box::pin(async move {
             let old = self.at(Time::ZERO).lookup(original).await?;
             let new = self.at(Time::ZERO).lookup(copy).await?;
-            let mut request =
-                self.handover_request((&Path::parse(original)?, &old), (&Path::parse(copy)?, &new));
+            let mut request = self
+                .handover_request((&ParsedPath::parse(original)?, &old), (&ParsedPath::parse(copy)?, &new));
             request.renamed_to =
-                Path::parse(to)?.names.pop().ok_or_else(|| ClientError::of(ShardError::IsRoot, "/"))?;
+                ParsedPath::parse(to)?.names.pop().ok_or_else(|| ClientError::of(ShardError::IsRoot, "/"))?;
             let mut handover = Handover::plan(self, request).await?;
             handover.run(Box::pin(async { self.rename(copy, to, Replace::Refuse).await.map(drop) })).await?;
             Ok(handover.kinds())
@@ -243,8 +256,12 @@ impl Client {
     }
 
     /// Builds the request to exchange two directories, using this client's cached rights.
-    pub(crate) fn handover_request(&self, old: (&Path, &Resolved), new: (&Path, &Resolved)) -> pb::Handover {
-        let named = |(path, found): (&Path, &Resolved)| pb::NamedDirectory {
+    pub(crate) fn handover_request(
+        &self,
+        old: (&ParsedPath, &Resolved),
+        new: (&ParsedPath, &Resolved),
+    ) -> pb::Handover {
+        let named = |(path, found): (&ParsedPath, &Resolved)| pb::NamedDirectory {
             parent: found.directory.0,
             name: path.names.last().cloned().unwrap_or_default(),
             inode: found.inode.0,
@@ -274,7 +291,7 @@ impl Client {
     }
 
     /// Files a request, and waits for its result. Returns false if no janitor has picked it up.
-    async fn ask_janitor(&self, request: pb::Handover, janitor: Janitor) -> Result<bool> {
+    async fn ask_janitor(&self, request: pb::Handover, janitor: JanitorDependency) -> Result<bool> {
         let id = self.change_handover(Change::Add(request)).await?.id;
         let began = Instant::now();
         let mut janitor_seen = began;
@@ -289,7 +306,7 @@ impl Client {
             }
             let is_waiting = list.handovers.iter().all(|handover| handover.state() == HandoverWaiting);
             let is_late = janitor_seen.elapsed() > PREFERRED_ABSENT || began.elapsed() > PREFERRED_BUSY;
-            if janitor == Janitor::Preferred && is_waiting && is_late {
+            if janitor == JanitorDependency::Preferred && is_waiting && is_late {
                 break;
             }
         }

@@ -7,9 +7,9 @@ use eggs_proto::settings::{Setting, check_may_end};
 use eggs_proto::{InodeId, ServiceError, ShardError, pb};
 use futures_util::future::BoxFuture;
 
-use super::find::Settings;
-use super::handover::{DroppedPolicy, Handover, Pair, leads_to};
-use super::policies::Policy;
+use super::find::DirectorySettings;
+use super::handover::{DroppedPolicy, Handover, HandoverPair, leads_to};
+use super::policies::SinglePolicy;
 use crate::Client;
 use crate::error::{ClientError, Refusal, Result, if_found};
 use crate::internal::Internal;
@@ -71,7 +71,7 @@ impl Handover {
                 self.check_may_end(&pair.old, &ended, "the new directory has its own")?;
                 self.check_grants(pair)?;
                 self.check_stays_protected(pair)?;
-                if pair.missing().iter().any(Policy::is_quota) {
+                if pair.missing().iter().any(SinglePolicy::is_quota) {
                     let what = self.what(&pair.old.path);
                     self.client.check_successor(pair.new.directory, pair.old.directory, &what).await?;
                 }
@@ -84,7 +84,7 @@ impl Handover {
         granted(&self.request.grants, areas)
     }
 
-    fn check_may_end(&self, old: &Settings, ended: &Policies, why: &str) -> Result<()> {
+    fn check_may_end(&self, old: &DirectorySettings, ended: &Policies, why: &str) -> Result<()> {
         check_may_end(ended, &old.areas, |areas| self.role_in(areas)).map_err(|reason| {
             ClientError::refused(
                 Refusal::PermissionDenied,
@@ -96,12 +96,12 @@ impl Handover {
 
     /// Rejects moving settings that only admins may end from a place where the user is not an admin to a
     /// place where the user is.
-    fn check_stays_protected(&self, Pair { old, new }: &Pair) -> Result<()> {
+    fn check_stays_protected(&self, HandoverPair { old, new }: &HandoverPair) -> Result<()> {
         if self.role_in(&old.areas) >= Role::Admin || self.role_in(&new.areas) < Role::Admin {
             return Ok(());
         }
-        let is_of_admin = |(_, policy): &(_, Policy)| policy.is_of_admin();
-        if old.has(Setting::Snapshots) || Policy::all_of(&old.policies).iter().any(is_of_admin) {
+        let is_of_admin = |(_, policy): &(_, SinglePolicy)| policy.requires_admin();
+        if old.has(Setting::Snapshots) || SinglePolicy::all_of(&old.policies).iter().any(is_of_admin) {
             let reason = "permission denied: this would make you an admin of its snapshots or policies";
             return Err(ClientError::refused(Refusal::PermissionDenied, reason, self.what(&old.path)));
         }
@@ -119,9 +119,9 @@ impl Handover {
             } else if granted(grants, &[]) < Role::Admin {
                 allowed.kept = allowed.kept.map(|kept| pb::Kept { daily: None, weekly: None, ..kept });
             }
-            let before = Policy::all_of(&old.policies);
+            let before = SinglePolicy::all_of(&old.policies);
             old.policies.retention = Some(allowed);
-            let after = Policy::all_of(&old.policies);
+            let after = SinglePolicy::all_of(&old.policies);
             for (policy, _) in before.into_iter().filter(|policy| !after.contains(policy)) {
                 let reason =
                     "permission denied: only an admin carries it over, until all hosts have the new version"
@@ -131,7 +131,7 @@ impl Handover {
         }
     }
 
-    fn check_grants(&self, Pair { old, new }: &Pair) -> Result<()> {
+    fn check_grants(&self, HandoverPair { old, new }: &HandoverPair) -> Result<()> {
         let refused = |kind, reason| Err(ClientError::refused(kind, reason, self.what(&old.path)));
         if !old.has(Setting::Grants) {
             Ok(())
@@ -151,7 +151,10 @@ impl Handover {
     /// Returns until when a successor keeps the retention of its former location, as a moved directory does.
     /// Otherwise a writer could destroy the history of any tree by publishing it over a directory that keeps
     /// none. A result of 0 means only the usual delay after a policy change.
-    pub(super) async fn former_retention_until(&self, Pair { old, new }: &Pair) -> Result<u64> {
+    pub(super) async fn former_retention_until(
+        &self,
+        HandoverPair { old, new }: &HandoverPair,
+    ) -> Result<u64> {
         let kept =
             |policies: &Policies| retention::own(policies).and_then(|own| own.kept).unwrap_or_default();
         let handed = kept(&old.policies);

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep};
 
-use super::level::{self, Child, Level};
+use super::level::{self, ChildTotals, TreeLevel};
 use super::stale::{self, Freshness, REQUESTS_IN_FLIGHT};
 use super::stored;
 use super::usage::{ChildUsage, Usage};
@@ -226,11 +226,11 @@ impl Census {
         Box::pin(async move {
             if let Freshness::AllBut(stale) = &self.freshness
                 && let [report] = stale::reports(&self.client, vec![directory]).await?[..]
-                && stale.believes(&report)
+                && stale.trusts(&report)
             {
                 return Ok(Usage::of(report.totals.unwrap_or_default(), report.quota));
             }
-            let Level { mut rest, directories, quota, .. } = self.complete_level(directory).await?;
+            let TreeLevel { mut rest, directories, quota, .. } = self.complete_level(directory).await?;
             for child in directories {
                 rest.add(&child.totals.unwrap_or_default().as_entry(child.inode, child.is_dead));
             }
@@ -242,11 +242,11 @@ impl Census {
         Box::pin(async move {
             let mut children = self.complete_level(directory).await?.directories;
             children.sort_by(|one, other| (&one.name, one.since).cmp(&(&other.name, other.since)));
-            let may_have_quota = |child: &&Child| child.totals.is_some_and(|totals| totals.quotas > 0);
+            let may_have_quota = |child: &&ChildTotals| child.totals.is_some_and(|totals| totals.quotas > 0);
             let asked = children.iter().filter(may_have_quota).map(|child| child.inode).collect();
             let reports = stale::reports(&self.client, asked).await?;
             let quotas: HashMap<_, _> = reports.iter().map(|report| (report.inode, report.quota)).collect();
-            let of = |Child { name, inode, is_dead, totals, .. }| {
+            let of = |ChildTotals { name, inode, is_dead, totals, .. }| {
                 let usage = Usage::of(totals.unwrap_or_default(), quotas.get(&inode.0).copied().flatten());
                 ChildUsage { name, inode, is_deleted: is_dead, usage }
             };
@@ -262,7 +262,7 @@ impl Census {
             }
             let level = if_found(level::counted(&self.client, &self.freshness, directory).await)?.flatten();
             let Some(level) = level else { return Ok(None) };
-            let of = |child: Child| ChildChanges {
+            let of = |child: ChildTotals| ChildChanges {
                 is_deleted: child.is_dead,
                 is_new: child.since > since,
                 has_changes: child.totals.is_none_or(|totals| totals.changed_at > since.0),
@@ -301,7 +301,7 @@ impl Census {
         })
     }
 
-    async fn level(&self, directory: InodeId) -> Result<Level> {
+    async fn level(&self, directory: InodeId) -> Result<TreeLevel> {
         match level::counted(&self.client, &self.freshness, directory).await? {
             Some(level) => Ok(level),
             None => level::listed(&self.client, directory).await,
@@ -309,7 +309,7 @@ impl Census {
     }
 
     /// Reads one level of the tree, and fills in the totals of every child.
-    async fn complete_level(&self, directory: InodeId) -> Result<Level> {
+    async fn complete_level(&self, directory: InodeId) -> Result<TreeLevel> {
         let mut level = self.level(directory).await?;
         let unknown = level.directories.iter().filter(|child| child.totals.is_none());
         self.add_up(unknown.map(|child| child.inode).collect()).await?;
@@ -331,7 +331,7 @@ impl Census {
             let levels = next.drain(..).map(|inode| async move { (inode, self.level(inode).await) });
             let mut levels = stream::iter(levels.collect::<Vec<_>>()).buffer_unordered(REQUESTS_IN_FLIGHT);
             while let Some((inode, level)) = levels.next().await {
-                let (Level { mut rest, directories, .. }, mut unknown) =
+                let (TreeLevel { mut rest, directories, .. }, mut unknown) =
                     (if_found(level)?.unwrap_or_default(), Vec::new());
                 for child in directories {
                     match child.totals {

@@ -13,17 +13,17 @@ use crate::error::{Result, if_found};
 use crate::types::ListOptions;
 
 #[derive(Debug, Default)]
-pub(super) struct Level {
+pub(super) struct TreeLevel {
     /// The totals of everything except `directories`.
     pub rest: Totals,
-    pub directories: Vec<Child>,
+    pub directories: Vec<ChildTotals>,
     /// The time of the last change to the directory's own names or files.
     pub changed_at: Time,
     pub quota: Option<pb::Quota>,
 }
 
 #[derive(Debug)]
-pub(super) struct Child {
+pub(super) struct ChildTotals {
     pub name: Bytes,
     pub inode: InodeId,
     pub since: Time,
@@ -38,7 +38,7 @@ pub(super) async fn counted(
     client: &Client,
     freshness: &Freshness,
     directory: InodeId,
-) -> Result<Option<Level>> {
+) -> Result<Option<TreeLevel>> {
     let stale = match freshness {
         Freshness::AllBut(stale) => Some(stale),
         Freshness::Own => None,
@@ -50,8 +50,12 @@ pub(super) async fn counted(
     let mut page = client.shared.ask_about(directory, op).await?;
     let Some(report) = page.report.filter(|report| !report.is_counting) else { return Ok(None) };
     let own = report.own.unwrap_or_default();
-    let mut level =
-        Level { rest: own, changed_at: Time(own.changed_at), quota: report.quota, ..Level::default() };
+    let mut level = TreeLevel {
+        rest: own,
+        changed_at: Time(own.changed_at),
+        quota: report.quota,
+        ..TreeLevel::default()
+    };
     // A single page is consistent as of one instant, so subtracting its children from the sum leaves the
     // totals of the files that it omits.
     if !page.more {
@@ -67,12 +71,12 @@ pub(super) async fn counted(
             let is_dead = child.dead;
             let totals = stale.and_then(|stale| match stale.reports.get(&inode) {
                 None => child.totals.filter(|totals| !child.is_awaited && stale.has_seen(totals)),
-                Some(fresh) => fresh.totals.filter(|_| stale.believes(fresh)),
+                Some(fresh) => fresh.totals.filter(|_| stale.trusts(fresh)),
             });
             op.after_inode = inode.0;
             unseen.remove(&inode);
             if inode.is_directory() {
-                level.directories.push(Child {
+                level.directories.push(ChildTotals {
                     name: child.name,
                     inode,
                     since: Time(child.since),
@@ -103,10 +107,10 @@ pub(super) async fn counted(
 }
 
 /// Counts by listing the living and the dead map.
-pub(super) async fn listed(client: &Client, directory: InodeId) -> Result<Level> {
+pub(super) async fn listed(client: &Client, directory: InodeId) -> Result<TreeLevel> {
     let policies = client.stat_inode(directory).await?.policies.unwrap_or_default();
     let quota = eggs_proto::totals::quotas(&policies).first().copied();
-    let mut level = Level { changed_at: Time::MAX, quota, ..Level::default() };
+    let mut level = TreeLevel { changed_at: Time::MAX, quota, ..TreeLevel::default() };
     level.rest.quotas = quota.is_some().into();
     for is_dead in [false, true] {
         let options = ListOptions { dead: is_dead, attributes: true, ..ListOptions::default() };
@@ -119,7 +123,7 @@ pub(super) async fn listed(client: &Client, directory: InodeId) -> Result<Level>
                 let since = entry.created_at;
                 level.rest.deleted_at = level.rest.deleted_at.max(entry.died_at.unwrap_or_default().0);
                 if inode.is_directory() {
-                    level.directories.push(Child { name, inode, since, is_dead, totals: None });
+                    level.directories.push(ChildTotals { name, inode, since, is_dead, totals: None });
                 } else if let Some(file) = entry.metadata {
                     level.rest.add(&Totals::of(inode, file.size).as_entry(inode, is_dead));
                 }

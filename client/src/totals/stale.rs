@@ -47,7 +47,7 @@ pub(super) struct Stale {
 
 impl Stale {
     /// Returns whether a freshly read report includes the totals of everything below its inode.
-    pub fn believes(&self, report: &pb::TotalsReport) -> bool {
+    pub fn trusts(&self, report: &pb::TotalsReport) -> bool {
         let is_known = self.has_seen(&report.totals.unwrap_or_default());
         is_known && !report.is_counting && !self.parents.contains_key(&InodeId(report.inode))
     }

@@ -31,7 +31,7 @@ const PAGES_MAX: usize = 8;
 
 /// A hint on where to search for the entry that owns an inode.
 #[derive(Debug)]
-struct Name {
+struct EntryHint {
     directory: InodeId,
     /// The entry's name, or empty if it is unknown.
     name: Bytes,
@@ -42,17 +42,17 @@ struct Name {
 /// Finds the claims on file versions, based on one reading of the snapshot list. Results are cached, so an
 /// instance should be replaced after a few seconds.
 #[derive(Debug)]
-pub struct Claims {
+pub struct ClaimFinder {
     upkeep: Upkeep,
     keepers: Keepers,
     level: u32,
-    directories: Mutex<BTreeMap<InodeId, Option<Arc<Place>>>>,
-    inodes: Mutex<BTreeMap<InodeId, Arc<Found>>>,
+    directories: Mutex<BTreeMap<InodeId, Option<Arc<DirectoryPlacement>>>>,
+    inodes: Mutex<BTreeMap<InodeId, Arc<InodeClaims>>>,
 }
 
 /// A directory's own storage policies, and its current and former parents.
 #[derive(Debug)]
-struct Place {
+struct DirectoryPlacement {
     policies: pb::Policies,
     /// The directory's parent, or its last parent if it was removed.
     parent: InodeId,
@@ -61,14 +61,14 @@ struct Place {
 
 /// The claims of the names of an inode, and the inodes that need its contents.
 #[derive(Debug, Default)]
-struct Found {
+struct InodeClaims {
     claims: Vec<Claim>,
     users: Vec<(InodeId, Need)>,
 }
 
 /// A partially followed path from a name up to the root.
 #[derive(Debug, Clone, PartialEq)]
-struct Way {
+struct PathToRoot {
     next: InodeId,
     /// The time until which the name was reachable through this path.
     until: Time,
@@ -78,14 +78,14 @@ struct Way {
 
 impl Upkeep {
     /// Reads the snapshots, and returns a finder for claims. `level` is the cluster's feature level.
-    pub async fn claims(&self, level: u32) -> Result<Claims> {
-        Ok(Claims::new(self, self.keepers().await?, level))
+    pub async fn claims(&self, level: u32) -> Result<ClaimFinder> {
+        Ok(ClaimFinder::new(self, self.keepers().await?, level))
     }
 }
 
-impl Claims {
-    fn new(upkeep: &Upkeep, keepers: Keepers, level: u32) -> Claims {
-        Claims {
+impl ClaimFinder {
+    fn new(upkeep: &Upkeep, keepers: Keepers, level: u32) -> ClaimFinder {
+        ClaimFinder {
             upkeep: upkeep.clone(),
             keepers,
             level,
@@ -96,8 +96,8 @@ impl Claims {
 
     /// Creates a finder only for queries about hard links, which need neither snapshots nor the cluster
     /// secret.
-    pub fn for_writer(upkeep: &Upkeep) -> Claims {
-        Claims::new(upkeep, Keepers::default(), LEVEL_LOANS)
+    pub fn for_writer(upkeep: &Upkeep) -> ClaimFinder {
+        ClaimFinder::new(upkeep, Keepers::default(), LEVEL_LOANS)
     }
 
     /// Returns the claims that a file's hard links have on its next version, which has no other needs yet.
@@ -178,13 +178,13 @@ impl Claims {
         version: InodeId,
         listed: Option<(InodeId, &Entry)>,
     ) -> BoxFuture<'_, Result<Vec<Claim>>> {
-        let name = listed.map(|(directory, entry)| Name {
+        let name = listed.map(|(directory, entry)| EntryHint {
             directory,
             name: entry.name.clone(),
             since: entry.died_at.unwrap_or(entry.created_at).0,
         });
         Box::pin(async move {
-            let Found { mut claims, users: mut waiting } = self.find(version, name).await?;
+            let InodeClaims { mut claims, users: mut waiting } = self.find(version, name).await?;
             let mut seen = BTreeSet::from([version]);
             while let Some((inode, need)) = waiting.pop() {
                 if seen.len() > STEPS_MAX {
@@ -205,7 +205,7 @@ impl Claims {
         })
     }
 
-    async fn remembered(&self, inode: InodeId) -> Result<Arc<Found>> {
+    async fn remembered(&self, inode: InodeId) -> Result<Arc<InodeClaims>> {
         if let Some(found) = self.inodes.lock().get(&inode) {
             return Ok(Arc::clone(found));
         }
@@ -214,8 +214,8 @@ impl Claims {
         Ok(if inode.is_anchor() { found } else { remember(&self.inodes, inode, found) })
     }
 
-    async fn find(&self, inode: InodeId, name: Option<Name>) -> Result<Found> {
-        let mut found = Found::default();
+    async fn find(&self, inode: InodeId, name: Option<EntryHint>) -> Result<InodeClaims> {
+        let mut found = InodeClaims::default();
         if inode.is_anchor() {
             found.users.extend(self.links(inode).await?.into_iter().map(|link| (link, Need::HardLink)));
         } else if inode.is_link() {
@@ -264,7 +264,7 @@ impl Claims {
     }
 
     /// Adds the claims of the entry that owns an inode, and of its former names that are still kept.
-    async fn names(&self, inode: InodeId, name: Option<Name>, claims: &mut Vec<Claim>) -> Result<()> {
+    async fn names(&self, inode: InodeId, name: Option<EntryHint>, claims: &mut Vec<Claim>) -> Result<()> {
         let Some((directory, mut entry)) = self.owner(inode, name).await? else {
             add(claims, Need::Name, None);
             return Ok(());
@@ -311,12 +311,13 @@ impl Claims {
         if !entry.name.is_empty() || !self.keepers.has_object_locks() {
             return Ok(entry.state().is_locked(now));
         }
-        let found = self.entry(file, Name { directory, name: Bytes::new(), since: entry.created_at }).await?;
+        let found =
+            self.entry(file, EntryHint { directory, name: Bytes::new(), since: entry.created_at }).await?;
         Ok(found.is_none_or(|(_, entry)| entry.state().is_locked(now)))
     }
 
     /// Finds the entry that owns an inode, and its directory.
-    async fn owner(&self, inode: InodeId, name: Option<Name>) -> Result<Option<(InodeId, pb::Entry)>> {
+    async fn owner(&self, inode: InodeId, name: Option<EntryHint>) -> Result<Option<(InodeId, pb::Entry)>> {
         if let Some(name) = name
             && let Some(found) = self.entry(inode, name).await?
         {
@@ -333,11 +334,11 @@ impl Claims {
             let Some(child) = page.children.into_iter().find(|child| child.inode == inode.0) else {
                 return Ok(None);
             };
-            return self.entry(inode, Name { directory, name: child.name, since: child.since }).await;
+            return self.entry(inode, EntryHint { directory, name: child.name, since: child.since }).await;
         }
         if report.counted_since != 0 {
             return self
-                .entry(inode, Name { directory, name: Bytes::new(), since: report.counted_since })
+                .entry(inode, EntryHint { directory, name: Bytes::new(), since: report.counted_since })
                 .await;
         }
         // The file has never moved, so its name is not needed.
@@ -349,7 +350,7 @@ impl Claims {
     async fn entry(
         &self,
         inode: InodeId,
-        Name { directory, name, since }: Name,
+        EntryHint { directory, name, since }: EntryHint,
     ) -> Result<Option<(InodeId, pb::Entry)>> {
         let living = pb::List {
             directory: directory.0,
@@ -412,8 +413,8 @@ impl Claims {
             return Ok(());
         }
         let mut waiting =
-            vec![Way { next: directory, until: life.end, need, policies: pb::Policies::default() }];
-        let mut seen = BTreeMap::<InodeId, Vec<Way>>::new();
+            vec![PathToRoot { next: directory, until: life.end, need, policies: pb::Policies::default() }];
+        let mut seen = BTreeMap::<InodeId, Vec<PathToRoot>>::new();
         for _ in 0..STEPS_MAX {
             let Some(way) = waiting.pop() else { return Ok(()) };
             let ways = seen.entry(way.next).or_default();
@@ -431,7 +432,7 @@ impl Claims {
             for was in place.was_in.iter().filter(|was| life.start.0 < was.until) {
                 let until = way.until.min(Time(was.until));
                 let keeper = self.keeper(directory, life.start..until).await?;
-                waiting.extend(keeper.map(|need| Way {
+                waiting.extend(keeper.map(|need| PathToRoot {
                     next: InodeId(was.directory),
                     until,
                     need,
@@ -440,14 +441,14 @@ impl Claims {
             }
             match way.next {
                 InodeId::ROOT => add(claims, way.need, Some(policies)),
-                _ => waiting.push(Way { next: place.parent, policies, ..way }),
+                _ => waiting.push(PathToRoot { next: place.parent, policies, ..way }),
             }
         }
         add(claims, need, None);
         Ok(())
     }
 
-    async fn place(&self, directory: InodeId) -> Result<Option<Arc<Place>>> {
+    async fn place(&self, directory: InodeId) -> Result<Option<Arc<DirectoryPlacement>>> {
         if let Some(known) = self.directories.lock().get(&directory) {
             return Ok(known.clone());
         }
@@ -456,15 +457,15 @@ impl Claims {
         let place =
             attributes.zip(places).map(|(attributes, pb::DirectoryPlaces { owner, mut was_in, .. })| {
                 let parent = was_in.pop_if(|_| owner == 0).map_or(owner, |last| last.directory);
-                let policies = of_storage(attributes.policies.unwrap_or_default());
-                Arc::new(Place { policies, parent: InodeId(parent), was_in })
+                let policies = storage_policies(attributes.policies.unwrap_or_default());
+                Arc::new(DirectoryPlacement { policies, parent: InodeId(parent), was_in })
             });
         Ok(remember(&self.directories, directory, place))
     }
 }
 
 /// Keeps only the policies that determine how data is protected. These are the same for most directories.
-fn of_storage(own: pb::Policies) -> pb::Policies {
+fn storage_policies(own: pb::Policies) -> pb::Policies {
     let tiers = pb::Tiers::of(&own).if_set();
     let retention = tiers.map(|_| pb::Retention { tiers, ..Default::default() });
     pb::Policies { span: own.span, block: own.block, stripe: own.stripe, retention, ..Default::default() }
@@ -497,7 +498,7 @@ impl Client {
         Box::pin(async move {
             let mut policies = self.gather_policies(inode).await?;
             if inode.is_anchor() {
-                let claims = Claims::for_writer(&Upkeep::new(self));
+                let claims = ClaimFinder::for_writer(&Upkeep::new(self));
                 policies = strongest(&self.with_defaults(policies), &claims.of_links(inode).await?);
             }
             self.directory_with(inode, policies, format!("inode {inode}"))

@@ -333,7 +333,7 @@ impl Upkeep {
     /// Records that the collector has scanned a directory, when the next scan is due, and how many bytes only
     /// snapshots keep there.
     pub async fn visited(&self, directory: InodeId, next: Time, pinned_bytes: Option<u64>) -> Result<()> {
-        self.tell_visited(pb::Visited {
+        self.send_visited(pb::Visited {
             directory: directory.0,
             next: next.0,
             over: Vec::new(),
@@ -345,10 +345,10 @@ impl Upkeep {
     /// Removes the records of former parents whose policies and snapshots no longer keep anything in the
     /// directory.
     pub async fn forget_parents(&self, directory: InodeId, over: Vec<pb::FormerParent>) -> Result<()> {
-        self.tell_visited(pb::Visited { directory: directory.0, next: 0, over, pinned_bytes: None }).await
+        self.send_visited(pb::Visited { directory: directory.0, next: 0, over, pinned_bytes: None }).await
     }
 
-    async fn tell_visited(&self, op: pb::Visited) -> Result<()> {
+    async fn send_visited(&self, op: pb::Visited) -> Result<()> {
         self.client.change(InodeId(op.directory), write_op::Op::Visited(op)).await
     }
 }

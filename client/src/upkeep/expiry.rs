@@ -91,7 +91,11 @@ impl Upkeep {
                 target: entry.directory.0,
             };
             let across = pb::Rmdir { parent: local.parent, name: local.name.clone(), target: local.target };
-            match self.client.alone((entry.parent, entry.directory), Op::LocalRmdir(local)).await? {
+            match self
+                .client
+                .write_single_shard((entry.parent, entry.directory), Op::LocalRmdir(local))
+                .await?
+            {
                 Some(result) => done_at(result, &what),
                 None => self.client.shared.transact(across, &what).await.map(|reply| Time(reply.died_at)),
             }

@@ -17,7 +17,7 @@ use crate::upkeep::Upkeep;
 /// One reading of the snapshot list, plus a cache of the directory locations that were fetched since.
 #[derive(Debug, Default)]
 pub struct Keepers {
-    snapshots: Arc<Snapshots>,
+    snapshots: Arc<SnapshotPaths>,
     read_at: Time,
     is_partial: bool,
     purge_fence: Time,
@@ -31,7 +31,7 @@ pub struct Keepers {
 /// A list of snapshots, and the paths through which they are reached. These paths are historical, so they
 /// stay valid as long as the list is unchanged.
 #[derive(Debug, Default)]
-struct Snapshots {
+struct SnapshotPaths {
     pins: Vec<pb::Pin>,
     ways: OnceCell<Ways>,
     /// The components of the paths under which the snapshots were created, indexed by name.
@@ -62,7 +62,7 @@ impl Keepers {
         let snapshots = if self.pins() == pins {
             self.snapshots.clone()
         } else {
-            Arc::new(Snapshots { pins, ..Snapshots::default() })
+            Arc::new(SnapshotPaths { pins, ..SnapshotPaths::default() })
         };
         Keepers {
             snapshots,
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn ways_last_while_the_snapshots_are_the_same_and_a_failure_for_one_reading() {
+    async fn paths_cached_until_snapshots_change_and_errors_per_reading() {
         let has_ways = async |keepers: &Keepers, answers: bool| {
             let answer = answers.then(Ways::default).ok_or(ClientError::protocol("no answer"));
             keepers.once(&keepers.snapshots.ways, async { answer }).await.is_ok()

@@ -27,10 +27,12 @@ pub use self::paths::DeletedNames;
 pub use crate::names::breadth_first::walk_levels;
 pub use crate::settings::handover::Handover;
 pub use crate::totals::unpropagated::Unpropagated;
-pub use claims::Claims;
+pub use claims::ClaimFinder;
 pub use collecting::DeadEntries;
 pub use eggs_client_core::needs::Need;
-pub use eggs_client_core::needs::redundancy::{Claim, Redundancy, Restripe, kept_on_disks_for, strongest};
+pub use eggs_client_core::needs::redundancy::{
+    Claim, Redundancy, RestripeProposal, kept_on_disks_for, strongest,
+};
 #[doc(hidden)]
 pub use expiry::DirectoryEntry;
 pub use keepers::Keepers;

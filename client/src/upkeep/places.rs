@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use eggs_backup_core::place::DELETE_MAX;
-use eggs_backup_core::{Place, PlaceError};
+use eggs_backup_core::{BackupStorage, PlaceError};
 use eggs_proto::pb::backup_files_request::Op;
 use eggs_proto::{BlockError, BlockServiceId, ServiceError as _, pb};
 use eggs_wire::{Channel, entropy, reason};
@@ -42,10 +42,10 @@ pub struct ServedPlace {
 }
 
 /// Why an attempt has failed.
-enum Failure {
+enum PlaceAttemptError {
     /// A transient failure: another attempt, or another host of a bucket, may succeed.
-    Passing(String),
-    Lasting(PlaceError),
+    Transient(String),
+    Permanent(PlaceError),
 }
 
 impl Upkeep {
@@ -69,12 +69,15 @@ impl ServedPlace {
                 let patience = if map.is_bucket(self.service) { BUCKET_PATIENCE } else { DISK_PATIENCE };
                 let tried = match self.choose(&hosts, failures) {
                     Some(host) => self.attempt(host, op.clone(), patience).await,
-                    None => Err(Failure::Passing(format!("{} is not in the cluster map", self.service))),
+                    None => Err(PlaceAttemptError::Transient(format!(
+                        "{} is not in the cluster map",
+                        self.service
+                    ))),
                 };
                 let why = match tried {
                     Ok(reply) => return Ok(reply),
-                    Err(Failure::Lasting(error)) => return Err(error),
-                    Err(Failure::Passing(why)) => why,
+                    Err(PlaceAttemptError::Permanent(error)) => return Err(error),
+                    Err(PlaceAttemptError::Transient(why)) => why,
                 };
                 failures += 1;
                 // Try a second host of a bucket even if the first host was unresponsive for the whole
@@ -110,8 +113,13 @@ impl ServedPlace {
         Ok(channel)
     }
 
-    async fn attempt(&self, host: &str, op: Op, patience: Duration) -> Result<pb::BackupFilesReply, Failure> {
-        let failed = |why| Failure::Lasting(PlaceError::Failed(why));
+    async fn attempt(
+        &self,
+        host: &str,
+        op: Op,
+        patience: Duration,
+    ) -> Result<pb::BackupFilesReply, PlaceAttemptError> {
+        let failed = |why| PlaceAttemptError::Permanent(PlaceError::Failed(why));
         let mut client = blocks::client(self.channel(host).map_err(failed)?);
         let header = Some(self.client.shared.header());
         let request = pb::BackupFilesRequest { header, block_service: self.service.0, op: Some(op) };
@@ -120,23 +128,28 @@ impl ServedPlace {
             Ok(Err(status)) => {
                 let why = format!("{host}: {}", reason(&status));
                 let is_refused = matches!(status.code(), Code::PermissionDenied | Code::OutOfRange);
-                return Err(if is_refused { failed(why) } else { Failure::Passing(why) });
+                return Err(if is_refused { failed(why) } else { PlaceAttemptError::Transient(why) });
             }
-            Err(_) => return Err(Failure::Passing(format!("{host}: no answer in {} s", patience.as_secs()))),
+            Err(_) => {
+                return Err(PlaceAttemptError::Transient(format!(
+                    "{host}: no answer in {} s",
+                    patience.as_secs()
+                )));
+            }
         };
         let Some(error) = reply.error.take() else { return Ok(reply) };
         Err(match BlockError::from_code(error.code) {
-            Some(BlockError::UnknownBlock) => Failure::Lasting(PlaceError::Missing),
-            Some(BlockError::Corrupt) => Failure::Lasting(PlaceError::Corrupt),
+            Some(BlockError::UnknownBlock) => PlaceAttemptError::Permanent(PlaceError::Missing),
+            Some(BlockError::Corrupt) => PlaceAttemptError::Permanent(PlaceError::Corrupt),
             Some(BlockError::Busy | BlockError::UnknownBlockService | BlockError::Io) => {
-                Failure::Passing(error.message)
+                PlaceAttemptError::Transient(error.message)
             }
             _ => failed(error.message),
         })
     }
 }
 
-impl Place for ServedPlace {
+impl BackupStorage for ServedPlace {
     async fn put(&self, name: &str, bytes: Bytes) -> Result<(), PlaceError> {
         let file = pb::BackupFile { name: name.to_owned(), crc: crc32fast::hash(&bytes), data: bytes };
         if self.ask(Op::Put(file)).await?.has_other_bytes { Err(PlaceError::Exists) } else { Ok(()) }

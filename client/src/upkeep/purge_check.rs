@@ -388,7 +388,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_that_removes_a_snapshot_can_be_pasted() {
+    fn snapshot_rm_command_is_shell_quoted() {
         for (name, shown) in [("daily-2026-12-22", "daily-2026-12-22"), ("it's old", r"'it'\''s old'")] {
             assert_eq!(command(name, "/a b"), format!("eggsctl snapshot rm {shown} '/a b'"));
         }

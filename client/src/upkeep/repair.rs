@@ -16,7 +16,7 @@ use eggs_client_core::write::WriteBlock;
 use eggs_proto::{InodeId, ShardError, pb};
 use futures_util::stream::{self, StreamExt};
 
-use crate::contents::span_reader::{SpanReader, Wanted};
+use crate::contents::span_reader::{SpanReadTarget, SpanReader};
 use crate::error::{ClientError, Result};
 use crate::types::Span;
 use crate::upkeep::Upkeep;
@@ -88,8 +88,9 @@ impl Upkeep {
         }
         let stripes = layout.stripes();
         let step = (ROUND_BYTES / layout.stripe_size()).max(1);
-        let rounds =
-            (0..stripes).step_by(step).map(|from| Wanted::Block(index, from..stripes.min(from + step)));
+        let rounds = (0..stripes)
+            .step_by(step)
+            .map(|from| SpanReadTarget::Block(index, from..stripes.min(from + step)));
         let reading =
             SpanReader { patience, ..SpanReader::new(&self.client, file, &format!("inode {file}")) };
         let mut rounds = stream::iter(rounds.collect::<Vec<_>>())

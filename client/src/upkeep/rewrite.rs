@@ -224,8 +224,11 @@ impl Directory {
 
     /// Returns whether a span that may mix storage classes has all its blocks on disks of `storage_class`.
     fn is_in_class(&self, blocks: &pb::Blocks, storage_class: u8) -> bool {
-        let map = self.client.shared.map_at_hand();
-        blocks.blocks.iter().all(|block| map.takes(BlockServiceId(block.block_service), storage_class))
+        let map = self.client.shared.cached_map();
+        blocks
+            .blocks
+            .iter()
+            .all(|block| map.accepts_class(BlockServiceId(block.block_service), storage_class))
     }
 
     fn change_of_file(&self, spans: &[Span]) -> Change {

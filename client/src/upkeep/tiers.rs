@@ -15,8 +15,8 @@ use eggs_proto::pb::{change_export, write_op};
 use eggs_proto::{BlockId, BlockServiceId, InodeId, ShardError, ShardId, flags, pb};
 
 use crate::contents::blocks;
-use crate::contents::eden::{EdenFile, Prepared, Spare};
-use crate::contents::span_reader::{SpanReader, Wanted};
+use crate::contents::eden::{EdenFile, PreparedSpan, SpareBuffers};
+use crate::contents::span_reader::{SpanReadTarget, SpanReader};
 use crate::error::{ClientError, Result, block_error_message, if_found};
 use crate::names::by_path;
 use crate::types::Span;
@@ -88,14 +88,15 @@ impl Upkeep {
         beside: &Directory,
     ) -> Result<EdenFile> {
         let bytes = self.read_span(file, span).await?;
-        let coding =
-            tokio::task::spawn_blocking(move || Prepared::blocks(bytes, storage, &mut Spare::default()));
+        let coding = tokio::task::spawn_blocking(move || {
+            PreparedSpan::blocks(bytes, storage, &mut SpareBuffers::default())
+        });
         let prepared = coding.await.map_err(ClientError::protocol)??;
         // The eden file must be on the shard of the file.
         let beside = Directory { inode: file, ..beside.clone() };
         let mut eden =
             EdenFile::new(&beside, format!("inode {file}, stored again").into(), Default::default());
-        eden.push(prepared, &mut Spare::default()).await?;
+        eden.push(prepared, &mut SpareBuffers::default()).await?;
         Ok(eden)
     }
 
@@ -182,7 +183,8 @@ impl Upkeep {
         // Reserve extra capacity for the padding.
         let mut bytes = BytesMut::with_capacity(span.size as usize + (span.size as usize / 32).max(8 << 10));
         for from in (0..span.size).step_by(READ_BYTES as usize) {
-            let read = reading.read(&span, Wanted::Bytes(from..span.size.min(from + READ_BYTES))).await?;
+            let read =
+                reading.read(&span, SpanReadTarget::Bytes(from..span.size.min(from + READ_BYTES))).await?;
             let changed = || ClientError::of(ShardError::Changed, format!("inode {file}"));
             read.ok_or_else(changed)?.iter().for_each(|piece| bytes.extend_from_slice(piece));
         }

@@ -13,7 +13,7 @@ use eggs_client_core::span::StoredSpan;
 use eggs_proto::policy::{class_name, layout_name};
 
 use super::Upkeep;
-use crate::contents::eden::{EdenFile, Prepared, Spare};
+use crate::contents::eden::{EdenFile, PreparedSpan, SpareBuffers};
 use crate::contents::local_file::blocking;
 use crate::error::{ClientError, Result};
 use crate::names::by_path::file_attributes;
@@ -76,10 +76,10 @@ impl Upkeep {
         let prepare = move || {
             // The period is a prime, so that neighbouring cells differ.
             let contents: BytesMut = (1..=251u8).cycle().take(size as usize).collect();
-            Prepared::new(contents, &rules, &mut Spare::default())
+            PreparedSpan::new(contents, &rules, &mut SpareBuffers::default())
         };
         let span = blocking(prepare).await??;
-        let mut spare = Spare::default();
+        let mut spare = SpareBuffers::default();
         eden.push(span, &mut spare).await?;
         eden.settle_last().await?;
         // The shard shows a span's blocks to the writer only until they are certified.
@@ -93,7 +93,7 @@ impl Upkeep {
             self.client.verify_span(file, &span, false, &mut verified).await;
         }
         // Pushing a second span makes the shard check the disks' proofs for the first span.
-        eden.push(Prepared::zeros(1)?, &mut spare).await?;
+        eden.push(PreparedSpan::zeros(1)?, &mut spare).await?;
         let (_, stored) = eden.stat().await?;
         if Crc::new(stored.crc, stored.size) != eden.sum() {
             return Err(ClientError::protocol("the shard has other contents than were written"));

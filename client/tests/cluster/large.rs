@@ -10,7 +10,7 @@ const MIB: usize = 1 << 20;
 
 /// Checks CL-8. The later files are slightly shorter, so their padding lies where the earlier files had data.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_used_buffer_leaves_nothing_in_the_next_file() {
+async fn reused_buffer_does_not_leak_into_next_file() {
     let world = World::start().await;
     let mut settings = CacheSettings::default();
     settings.flash = Some(true);
@@ -35,7 +35,7 @@ async fn a_used_buffer_leaves_nothing_in_the_next_file() {
 
 /// Checks CA-1.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_small_read_of_the_cache_needs_only_its_own_page() {
+async fn small_cache_read_needs_only_its_own_page() {
     let world = World::start().await;
     let client = &world.client;
     let contents = bytes(2 * MIB, 1);

@@ -34,7 +34,7 @@ const NEVER: Duration = Duration::from_secs(3600);
 
 /// How a fake host responds to shard requests.
 #[derive(Debug, Clone, PartialEq)]
-enum Manner {
+enum HostBehavior {
     Leads,
     /// Acts as a leader of an earlier version, which does not support walks along two paths.
     LeadsAsBefore,
@@ -59,7 +59,7 @@ struct FakeHost {
 
 #[derive(Debug, Default)]
 struct World {
-    manners: Mutex<BTreeMap<String, Manner>>,
+    manners: Mutex<BTreeMap<String, HostBehavior>>,
     map: Mutex<pb::ClusterMapReply>,
     /// A log of shard requests, in order: the host's address, the session and the sequence number.
     asked: Mutex<Vec<(String, u64, u64)>>,
@@ -74,7 +74,7 @@ struct World {
 }
 
 impl World {
-    fn set(&self, address: &str, manner: Manner) {
+    fn set(&self, address: &str, manner: HostBehavior) {
         self.manners.lock().unwrap().insert(address.to_owned(), manner);
     }
 
@@ -120,22 +120,23 @@ impl ShardService for FakeHost {
             let error = ShardError::NotLeader.bare();
             shard_reply::Result::Error(pb::Error { leader: hint.unwrap_or_default(), ..error })
         };
-        let result = match manner.unwrap_or(Manner::Names(None)) {
-            Manner::Names(hint) => not_leader(hint),
-            Manner::Follows(hint) if !past => not_leader(Some(hint)),
-            Manner::Busy => shard_reply::Result::Error(ShardError::Busy.bare()),
-            Manner::Overloaded => shard_reply::Result::Error(ShardError::Busy.bare().overloaded()),
-            Manner::Silent => std::future::pending().await,
+        let result = match manner.unwrap_or(HostBehavior::Names(None)) {
+            HostBehavior::Names(hint) => not_leader(hint),
+            HostBehavior::Follows(hint) if !past => not_leader(Some(hint)),
+            HostBehavior::Busy => shard_reply::Result::Error(ShardError::Busy.bare()),
+            HostBehavior::Overloaded => shard_reply::Result::Error(ShardError::Busy.bare().overloaded()),
+            HostBehavior::Silent => std::future::pending().await,
             manner => {
                 let mut op = request.op;
-                if let (Manner::LeadsAsBefore, Some(shard_request::Op::Walk(walk))) = (&manner, &mut op) {
+                if let (HostBehavior::LeadsAsBefore, Some(shard_request::Op::Walk(walk))) = (&manner, &mut op)
+                {
                     walk.second = None;
                 }
                 let result = answer(op);
                 if matches!(result, shard_reply::Result::Write(_)) {
                     *self.world.done.lock().unwrap().entry(ids).or_default() += 1;
                 }
-                if manner == Manner::DoesAndIsSilent {
+                if manner == HostBehavior::DoesAndIsSilent {
                     std::future::pending::<()>().await;
                 }
                 result
@@ -306,12 +307,12 @@ impl Cluster {
             servers.push(Some(Server::start(host)));
         }
         let cluster = Cluster { world, addresses, servers };
-        cluster.map_says(Some(0));
+        cluster.set_map_leader(Some(0));
         cluster
     }
 
     /// Sets the cluster map: every host has a voter, and the host `leader` is the leader.
-    fn map_says(&self, leader: Option<usize>) {
+    fn set_map_leader(&self, leader: Option<usize>) {
         let store = |n: usize, kind: pb::StoreKind| pb::StoreInfo {
             id: n as u64 + 1 + 10 * kind as u64,
             kind: kind as i32,
@@ -339,14 +340,14 @@ impl Cluster {
         };
     }
 
-    fn manners(&self, manners: [Manner; 3]) {
+    fn manners(&self, manners: [HostBehavior; 3]) {
         for (address, manner) in self.addresses.iter().zip(manners) {
             self.world.set(address, manner);
         }
     }
 
-    fn names(&self, n: usize) -> Manner {
-        Manner::Names(Some(self.addresses[n].clone()))
+    fn names(&self, n: usize) -> HostBehavior {
+        HostBehavior::Names(Some(self.addresses[n].clone()))
     }
 
     async fn client(&self) -> Client {
@@ -408,7 +409,7 @@ async fn write(client: &Client) -> eggs_client::Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn hints_are_followed_and_remembered() {
     let cluster = Cluster::start();
-    cluster.manners([cluster.names(2), cluster.names(2), Manner::Leads]);
+    cluster.manners([cluster.names(2), cluster.names(2), HostBehavior::Leads]);
     let client = cluster.client().await;
     stat(&client).await.unwrap();
     assert_eq!(cluster.world.asked(), [cluster.addresses[0].clone(), cluster.addresses[2].clone()]);
@@ -418,26 +419,26 @@ async fn hints_are_followed_and_remembered() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_write_outlasts_a_killed_leader_and_an_election() {
+async fn write_survives_leader_kill_and_election() {
     let mut cluster = Cluster::start();
-    cluster.manners([Manner::Leads, cluster.names(0), cluster.names(0)]);
+    cluster.manners([HostBehavior::Leads, cluster.names(0), cluster.names(0)]);
     let client = cluster.client().await;
     write(&client).await.unwrap();
     cluster.kill(0);
     let election = async {
         cluster.world.until_asked(4).await;
-        cluster.manners([Manner::Leads, Manner::Names(None), cluster.names(0)]);
+        cluster.manners([HostBehavior::Leads, HostBehavior::Names(None), cluster.names(0)]);
         cluster.world.until_asked(4).await;
-        cluster.manners([Manner::Leads, cluster.names(2), Manner::Leads]);
+        cluster.manners([HostBehavior::Leads, cluster.names(2), HostBehavior::Leads]);
     };
     tokio::join!(write(&client), election).0.unwrap();
     assert_eq!(cluster.world.done.lock().unwrap().len(), 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_silent_leader_does_not_eat_the_deadline() {
+async fn unresponsive_leader_does_not_exhaust_the_deadline() {
     let cluster = Cluster::start();
-    cluster.manners([Manner::DoesAndIsSilent, Manner::Leads, cluster.names(1)]);
+    cluster.manners([HostBehavior::DoesAndIsSilent, HostBehavior::Leads, cluster.names(1)]);
     let client =
         connect(Options { another_after: Options::default().another_after, ..cluster.options() }).await;
     write(&client).await.unwrap();
@@ -456,7 +457,7 @@ async fn a_silent_leader_does_not_eat_the_deadline() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_slow_leader_is_waited_for() {
     let cluster = Cluster::start();
-    cluster.manners([Manner::Silent, cluster.names(0), cluster.names(0)]);
+    cluster.manners([HostBehavior::Silent, cluster.names(0), cluster.names(0)]);
     let client = connect(Options {
         timeout: Duration::from_millis(2500),
         ..Options::new(cluster.addresses[0].clone())
@@ -473,9 +474,9 @@ async fn a_slow_leader_is_waited_for() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lost_quorum_names_the_shard_the_hosts_and_what_each_said() {
+async fn lost_quorum_error_names_shard_hosts_and_their_replies() {
     let mut cluster = Cluster::start();
-    cluster.manners([Manner::Leads, Manner::Names(None), Manner::Names(None)]);
+    cluster.manners([HostBehavior::Leads, HostBehavior::Names(None), HostBehavior::Names(None)]);
     let client = connect(Options { timeout: second(2), ..cluster.options() }).await;
     cluster.kill(0);
     cluster.kill(2);
@@ -497,13 +498,13 @@ async fn a_lost_quorum_names_the_shard_the_hosts_and_what_each_said() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn busy_is_asked_again_and_refusals_are_answers() {
+async fn busy_is_retried_but_rejections_are_returned() {
     let cluster = Cluster::start();
-    cluster.manners([Manner::Busy, cluster.names(0), cluster.names(0)]);
+    cluster.manners([HostBehavior::Busy, cluster.names(0), cluster.names(0)]);
     let client = cluster.client().await;
     let later = async {
         cluster.world.until_asked(3).await;
-        cluster.world.set(&cluster.addresses[0], Manner::Leads);
+        cluster.world.set(&cluster.addresses[0], HostBehavior::Leads);
     };
     tokio::join!(stat(&client), later).0.unwrap();
     let error = client.read_link_inode(InodeId(InodeId::ROOT.0 | 2 << 61 | 1)).await.unwrap_err();
@@ -511,14 +512,14 @@ async fn busy_is_asked_again_and_refusals_are_answers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_overloaded_leader_slows_a_write_beyond_its_timeout() {
+async fn write_to_overloaded_leader_waits_beyond_timeout() {
     let cluster = Cluster::start();
-    cluster.manners([Manner::Overloaded, cluster.names(0), cluster.names(0)]);
+    cluster.manners([HostBehavior::Overloaded, cluster.names(0), cluster.names(0)]);
     let client = connect(Options { timeout: second(3), ..cluster.options() }).await;
     let later = async {
         // The pauses between these requests add up to more than the timeout.
         cluster.world.until_asked(32).await;
-        cluster.world.set(&cluster.addresses[0], Manner::Leads);
+        cluster.world.set(&cluster.addresses[0], HostBehavior::Leads);
     };
     tokio::join!(write(&client), later).0.unwrap();
     assert!(cluster.world.asked().iter().all(|address| *address == cluster.addresses[0]));
@@ -526,10 +527,10 @@ async fn an_overloaded_leader_slows_a_write_beyond_its_timeout() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_past_is_read_from_any_replica() {
+async fn history_is_read_from_any_replica() {
     let cluster = Cluster::start();
-    let follows = || Manner::Follows(cluster.addresses[0].clone());
-    cluster.manners([Manner::Leads, follows(), follows()]);
+    let follows = || HostBehavior::Follows(cluster.addresses[0].clone());
+    cluster.manners([HostBehavior::Leads, follows(), follows()]);
     let client = cluster.client().await;
     let past = ListOptions { at: Time(1), ..ListOptions::default() };
     for _ in 0..9 {
@@ -544,7 +545,7 @@ async fn the_past_is_read_from_any_replica() {
     stat(&client).await.unwrap();
     assert_eq!(cluster.world.asked(), [cluster.addresses[0].clone()]);
     // A follower that is lagging redirects to the leader.
-    cluster.manners([Manner::Leads, cluster.names(0), Manner::Names(None)]);
+    cluster.manners([HostBehavior::Leads, cluster.names(0), HostBehavior::Names(None)]);
     for _ in 0..6 {
         client.list_inode(InodeId::ROOT, past.clone()).all().await.unwrap();
     }
@@ -552,9 +553,9 @@ async fn the_past_is_read_from_any_replica() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn any_shuckle_will_do_and_without_one_the_map_at_hand() {
+async fn client_uses_any_shuckle_or_else_the_cached_map() {
     let mut cluster = Cluster::start();
-    cluster.manners([Manner::Leads, cluster.names(0), cluster.names(0)]);
+    cluster.manners([HostBehavior::Leads, cluster.names(0), cluster.names(0)]);
     *cluster.world.shuckle_leader.lock().unwrap() = Some(cluster.addresses[2].clone());
     // The first address has no server, and the second redirects to an address that was not configured.
     let shuckle = vec![eggs_testkit::reserve_port().to_string(), cluster.addresses[1].clone()];
@@ -567,14 +568,14 @@ async fn any_shuckle_will_do_and_without_one_the_map_at_hand() {
     *cluster.world.shuckle_leader.lock().unwrap() = None;
     assert_eq!(soon(client.groups()).await.unwrap().len(), 1);
     *cluster.world.shuckle_away.lock().unwrap() = true;
-    cluster.manners([cluster.names(2), Manner::Leads, Manner::Leads]);
+    cluster.manners([cluster.names(2), HostBehavior::Leads, HostBehavior::Leads]);
     stat(&client).await.unwrap();
     let error = impatient.groups().await.unwrap_err();
     assert!(error.is_unreachable() && error.to_string().contains("away"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn changing_the_cluster_takes_the_secret_and_nothing_else_shows_it() {
+async fn admin_calls_need_the_secret_and_debug_output_hides_it() {
     let cluster = Cluster::start();
     let client = cluster.client().await;
     let group = GroupId(1);
@@ -593,9 +594,9 @@ async fn changing_the_cluster_takes_the_secret_and_nothing_else_shows_it() {
 
 /// Running programs are unaffected when their passes expire or the cluster is closed.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_can_show_more_is_not_refused() {
+async fn client_reauthenticates_transparently() {
     let cluster = Cluster::start();
-    cluster.manners([Manner::Leads, cluster.names(0), cluster.names(0)]);
+    cluster.manners([HostBehavior::Leads, cluster.names(0), cluster.names(0)]);
     let with_secret = cluster.client().await;
     let ann = with_secret.add_user("ann", UserRole::Reader).await.unwrap();
     let bob = with_secret.add_user("bob", UserRole::Reader).await.unwrap();
@@ -626,9 +627,9 @@ async fn a_client_that_can_show_more_is_not_refused() {
 
 /// The client does not continue without a valid pass.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_whose_pass_cannot_be_renewed_says_so() {
+async fn failed_pass_renewal_is_reported() {
     let cluster = Cluster::start();
-    cluster.manners([Manner::Leads, cluster.names(0), cluster.names(0)]);
+    cluster.manners([HostBehavior::Leads, cluster.names(0), cluster.names(0)]);
     let ann = cluster.client().await.add_user("ann", UserRole::Reader).await.unwrap();
     let only_good = |pass: &str| *cluster.world.pass.lock().unwrap() = Some(pass.to_owned());
     only_good("first");
@@ -642,16 +643,16 @@ async fn a_client_whose_pass_cannot_be_renewed_says_so() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn waiting_ends_when_it_is_so_or_time_is_up() {
+async fn wait_for_ends_on_condition_or_timeout() {
     let cluster = Cluster::start();
     let client = cluster.client().await;
     let led = |map: &pb::ClusterMapReply| map.groups[0].alive.then_some(map.groups[0].leader);
-    cluster.map_says(None);
+    cluster.set_map_leader(None);
     let started = Instant::now();
     assert_eq!(answered(async || client.wait_for(Duration::from_millis(500), led).await).await, None);
     assert!(started.elapsed() >= Duration::from_millis(500));
     let elected_after_the_look = |map: &pb::ClusterMapReply| {
-        cluster.map_says(Some(1));
+        cluster.set_map_leader(Some(1));
         led(map)
     };
     assert_eq!(soon(client.wait_for(NEVER, elected_after_the_look)).await.unwrap(), Some(12));
@@ -661,7 +662,7 @@ async fn waiting_ends_when_it_is_so_or_time_is_up() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_host_that_is_back_is_used_again() {
     let mut cluster = Cluster::start();
-    cluster.manners([Manner::Leads, cluster.names(0), cluster.names(0)]);
+    cluster.manners([HostBehavior::Leads, cluster.names(0), cluster.names(0)]);
     let client = cluster.client().await;
     stat(&client).await.unwrap();
     cluster.kill(0);
@@ -678,9 +679,9 @@ async fn a_host_that_is_back_is_used_again() {
 
 /// A leader running an earlier version would exchange the names regardless of their targets.
 #[tokio::test(flavor = "multi_thread")]
-async fn conditions_wait_until_all_hosts_are_upgraded() {
+async fn conditional_exchange_needs_all_hosts_upgraded() {
     let cluster = Cluster::start();
-    cluster.manners([Manner::Leads, cluster.names(0), cluster.names(0)]);
+    cluster.manners([HostBehavior::Leads, cluster.names(0), cluster.names(0)]);
     // The client waits for the upgrade until this timeout.
     let client = connect(Options { timeout: second(5), ..cluster.options() }).await;
     let expected = (file(1), file(2));
@@ -704,7 +705,7 @@ async fn two_paths_are_looked_up_with_one_request() {
     let cluster = Cluster::start();
     cluster.world.map.lock().unwrap().stores.iter_mut().for_each(|store| store.level = LEVEL_PAST);
     let client = cluster.client().await;
-    for (manner, requests) in [(Manner::Leads, 2), (Manner::LeadsAsBefore, 3)] {
+    for (manner, requests) in [(HostBehavior::Leads, 2), (HostBehavior::LeadsAsBefore, 3)] {
         cluster.manners([manner.clone(), cluster.names(0), cluster.names(0)]);
         // Each path resolves to a different inode.
         client.exchange_expected("/a", "/bb", (file(1), file(2))).await.unwrap();

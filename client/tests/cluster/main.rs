@@ -101,7 +101,7 @@ fn files_under(folder: &Path) -> Vec<PathBuf> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn names() {
+async fn namespace_operations_and_their_errors() {
     let world = World::start().await;
     let client = &world.client;
     let plain = CreateOptions::default();
@@ -176,7 +176,7 @@ async fn names() {
 
 /// Both paths of a move are looked up with one request, and are then resolved independently.
 #[tokio::test(flavor = "multi_thread")]
-async fn moves_follow_links_of_both_paths_and_name_the_wrong_one() {
+async fn rename_follows_symlinks_and_reports_the_failing_path() {
     let world = World::start().await;
     let client = &world.client;
     let plain = CreateOptions::default();
@@ -215,7 +215,7 @@ async fn moves_follow_links_of_both_paths_and_name_the_wrong_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_directory_never_takes_a_files_place() {
+async fn directory_cannot_replace_a_file() {
     let world = World::start().await;
     let client = &world.client;
     client.mkdir_all("/a").await.unwrap();
@@ -288,8 +288,8 @@ async fn batches_listings_attributes_and_policies() {
     client.set_policy("/d", PolicyKind::PolicySpan, None).await.unwrap();
     assert_eq!(client.policies("/d").await.unwrap().own, Policies::default());
 
-    let names = (0..1500).map(|n| Bytes::from(format!("{n:05}"))).collect();
-    assert!(directory.unlink_many(names).await.iter().all(Result::is_ok));
+    let namespace_operations_and_their_errors = (0..1500).map(|n| Bytes::from(format!("{n:05}"))).collect();
+    assert!(directory.unlink_many(namespace_operations_and_their_errors).await.iter().all(Result::is_ok));
     assert_eq!(directory.list(ListOptions::default()).all().await.unwrap().len(), 2);
     world.stop().await;
 }
@@ -453,7 +453,7 @@ async fn disks_that_die_while_writing_are_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restart_in_the_middle_is_only_a_pause() {
+async fn operations_survive_cluster_restart() {
     let world = World::start().await;
     let World { cluster, client, directory } = world;
     let port = cluster.address().port();
@@ -478,7 +478,7 @@ async fn a_restart_in_the_middle_is_only_a_pause() {
 /// Each of three hosts is stopped in turn while clients write. No acknowledged write is lost or applied
 /// twice, and every client keeps making progress while a host is offline.
 #[tokio::test(flavor = "multi_thread")]
-async fn any_host_may_go() {
+async fn writes_continue_while_any_one_host_is_down() {
     let directory = tempfile::tempdir().unwrap();
     let config = Config {
         replicas: Some(3),
@@ -550,7 +550,7 @@ async fn any_host_may_go() {
 }
 
 #[tokio::test]
-async fn nobody_there() {
+async fn connect_to_closed_port_reports_unreachable() {
     let address = format!("127.0.0.1:{}", eggs_testkit::reserve_port().port());
     let options = Options { timeout: Duration::from_secs(2), ..options(&address) };
     let error = Client::connect(options).await.unwrap_err();
@@ -560,7 +560,7 @@ async fn nobody_there() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn many_small_files_in_and_out() {
+async fn small_files_are_written_and_read_in_batches() {
     let world = World::start().await;
     let client = &world.client;
     client.mkdir_all("/many/below").await.unwrap();
@@ -627,7 +627,7 @@ async fn many_small_files_in_and_out() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn readers_in_order_are_read_ahead_for_and_get_the_right_bytes() {
+async fn sequential_reads_with_read_ahead_return_correct_bytes() {
     let world = World::start().await;
     let contents = bytes(9_000_000, 7);
     world.client.put_bytes("/f", contents.clone(), &CreateOptions::default()).await.unwrap();
@@ -651,7 +651,7 @@ async fn readers_in_order_are_read_ahead_for_and_get_the_right_bytes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_link_leads_to_the_same_file_from_its_directory_as_by_its_path() {
+async fn symlink_resolves_the_same_by_directory_and_by_path() {
     let world = World::start().await;
     let client = &world.client;
     client.mkdir_all("/a/b").await.unwrap();

@@ -8,7 +8,7 @@ use eggs_client::{Client, Refusal, system_time};
 use crate::{PATIENCE, World, bytes, kind};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn options_reach_files_directories_and_links() {
+async fn builder_options_apply_to_files_directories_and_links() {
     let world = World::start().await;
     let builder = Client::builder().address(world.cluster.address()).timeout(PATIENCE).hedge(None);
     let client = builder.connect().await.unwrap();

@@ -29,7 +29,7 @@ async fn set_mode(client: &Client, path: &str, mode: u32) {
 
 /// Waits until the shard of `directory` keeps attribute history. Shards start doing so once they know that
 /// all hosts support it, which takes a moment in a new cluster.
-async fn wait_until_it_remembers(client: &Client, directory: &str) {
+async fn wait_for_attribute_history(client: &Client, directory: &str) {
     let began = Instant::now();
     loop {
         set_mode(client, directory, 0o700).await;
@@ -104,11 +104,11 @@ async fn all_reading_calls_see_the_same_instant() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn attributes_are_those_of_then() {
+async fn view_returns_historical_attributes() {
     let world = World::start().await;
     let client = &world.client;
     client.mkdir("/d", None).await.unwrap();
-    wait_until_it_remembers(client, "/d").await;
+    wait_for_attribute_history(client, "/d").await;
     put(client, "/d/f", "one").await;
     let changes = |mode, value: &'static str| AttributeChanges {
         mode: Some(mode),
@@ -139,13 +139,13 @@ async fn attributes_are_those_of_then() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn versions_say_how_they_came_and_went() {
+async fn versions_report_their_origin_and_fate() {
     let world = World::start().await;
     let client = &world.client;
     let directory = client.mkdir("/d", None).await.unwrap();
     let elsewhere = client.mkdir("/e", None).await.unwrap();
     for path in ["/d", "/e"] {
-        wait_until_it_remembers(client, path).await;
+        wait_for_attribute_history(client, path).await;
     }
     put(client, "/d/f", "1").await;
     put(client, "/d/f", "22").await;
@@ -180,7 +180,7 @@ async fn versions_say_how_they_came_and_went() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_name_with_many_versions_has_all_of_them() {
+async fn all_versions_are_listed_across_pages() {
     /// Enough versions to fill several pages.
     const VERSIONS: u64 = 700;
     let world = World::start().await;
@@ -199,7 +199,7 @@ async fn a_name_with_many_versions_has_all_of_them() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn versions_of_a_key_are_found_and_dropped_also_in_a_removed_directory() {
+async fn key_versions_are_found_and_dropped_in_removed_directory() {
     /// More versions than fit in the first page.
     const VERSIONS: usize = 40;
     let world = World::start().await;
@@ -252,7 +252,7 @@ async fn versions_of_a_key_are_found_and_dropped_also_in_a_removed_directory() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn names_are_exchanged_only_while_they_lead_where_they_did() {
+async fn exchange_expected_fails_if_targets_changed() {
     let world = World::start().await;
     let client = &world.client;
     client.mkdir("/d", None).await.unwrap();
@@ -273,11 +273,11 @@ async fn names_are_exchanged_only_while_they_lead_where_they_did() {
 
 /// Creation calls return the new inode's timestamps, so that a mount does not need to request them again.
 #[tokio::test(flavor = "multi_thread")]
-async fn who_makes_something_knows_its_times() {
+async fn creation_calls_return_the_inode_timestamps() {
     let world = World::start().await;
     let client = &world.client;
     client.mkdir("/d", None).await.unwrap();
-    wait_until_it_remembers(client, "/d").await;
+    wait_for_attribute_history(client, "/d").await;
     let directory = client.directory("/d").await.unwrap();
     let options = CreateOptions::default();
     let made = [
@@ -294,7 +294,7 @@ async fn who_makes_something_knows_its_times() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn new_files_have_their_extended_attributes_and_old_times() {
+async fn new_files_keep_xattrs_and_pre_1970_mtimes() {
     let world = World::start().await;
     let client = &world.client;
     let before = SystemTime::UNIX_EPOCH - Duration::from_millis(1_500);
@@ -333,7 +333,7 @@ async fn new_files_have_their_extended_attributes_and_old_times() {
 
 /// The coordinator replies before its last step, so each round races with that step.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_dead_map_has_a_name_as_soon_as_its_move_is_answered() {
+async fn moved_name_is_in_dead_map_once_move_is_acknowledged() {
     let world = World::start().await;
     let client = &world.client;
     client.mkdir_all("/d").await.unwrap();

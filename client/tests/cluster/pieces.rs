@@ -199,7 +199,7 @@ async fn random_changes_match_a_model_while_files_are_restriped_and_purged() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_line_of_versions_costs_what_was_changed() {
+async fn cost_of_successive_versions_is_proportional_to_changes() {
     const CHANGES: u64 = 70;
     let (world, [a, _]) = World::sharing().await;
     let counts = || {
@@ -237,7 +237,7 @@ async fn a_line_of_versions_costs_what_was_changed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn readers_and_writers_do_without_a_lender_that_a_restripe_has_freed() {
+async fn readers_and_writers_survive_lender_freed_by_restripe() {
     let (world, [a, b]) = World::sharing().await;
     let first = Version::new(&a, "f", &[Part::New(bytes(600_000, 1))]).await;
     let second = first.change(&a, 100..200, Part::New(bytes(100, 2))).await;
@@ -305,7 +305,7 @@ async fn holes_are_not_stored_with_or_without_sharing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn more_changes_than_a_file_has_pieces() {
+async fn file_with_more_changes_than_the_piece_limit() {
     let (world, [a, b]) = World::sharing().await;
     let first = Version::new(&a, "f", &[Part::New(bytes(600_000, 1))]).await;
     let change = |n: usize| [Part::Of(&first, n * 8..n * 8 + 7), Part::New("x".into())];

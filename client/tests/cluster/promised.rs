@@ -350,7 +350,7 @@ async fn upkeep(client: &Client) -> Result<()> {
 /// `InodeType` must not gain variants. Pipes, sockets and devices were added later, and appear as files to
 /// programs written against 0.1.0.
 #[test]
-fn types_are_those_that_were() {
+fn inode_type_variants_are_unchanged() {
     let what = |kind: InodeType| match kind {
         InodeType::Directory => "directory",
         InodeType::File => "file",
@@ -362,7 +362,7 @@ fn types_are_those_that_were() {
 
 /// A program may match on errors exhaustively, so a new variant would break its build.
 #[test]
-fn errors_are_those_that_were() {
+fn error_variants_are_unchanged() {
     let what = |error: &ClientError| match error {
         ClientError::Refused { kind, reason: _, path: _ } => match kind {
             Refusal::NotFound

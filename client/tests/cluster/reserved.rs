@@ -29,7 +29,7 @@ async fn warm_up(client: &Client, size: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_short_file_costs_one_call_for_its_blocks_and_soon_one_write() {
+async fn short_file_needs_one_block_call_and_one_shard_write() {
     const FILES: u32 = 30;
     let world = World::start().await;
     let client = &world.client;
@@ -61,7 +61,7 @@ async fn a_short_file_costs_one_call_for_its_blocks_and_soon_one_write() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_writer_goes_on_after_a_refused_name_and_without_a_disk_of_its_places() {
+async fn writer_survives_rejected_name_and_unwritable_reserved_disk() {
     let world = World::start().await;
     let client = &world.client;
     let plain = CreateOptions::default();
@@ -92,7 +92,7 @@ async fn a_writer_goes_on_after_a_refused_name_and_without_a_disk_of_its_places(
 /// Dropping a publish future loses the reply to the request that it has sent. Each iteration drops the future
 /// one step later.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_writer_that_has_lost_an_answer_publishes_its_file_once() {
+async fn writer_publishes_once_despite_lost_reply() {
     let world = World::start().await;
     let client = &world.client;
     let plain = CreateOptions::default();

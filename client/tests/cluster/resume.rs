@@ -35,7 +35,7 @@ impl World {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn another_writer_goes_on() {
+async fn another_writer_resumes_an_upload() {
     let world = World::with_short_spans().await;
     let plain = bytes(5 * MIB + 777, 1);
     let source = world.local("source", &plain);
@@ -84,7 +84,7 @@ async fn another_writer_goes_on() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn another_writer_goes_on_with_a_copy_of_a_file_of_the_cluster() {
+async fn another_writer_resumes_a_copy_within_the_cluster() {
     let world = World::with_short_spans().await;
     let plain = bytes(5 * MIB + 777, 4);
     let how = CreateOptions::default();
@@ -119,7 +119,7 @@ async fn another_writer_goes_on_with_a_copy_of_a_file_of_the_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_copy_goes_on_after_what_is_right_of_it() {
+async fn download_resumes_after_its_verified_prefix() {
     let world = World::with_short_spans().await;
     let plain = bytes(5 * MIB + 777, 3);
     world.client.put_bytes("/f", plain.clone(), &CreateOptions::default()).await.unwrap();

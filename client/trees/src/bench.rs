@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::options::options;
 use crate::{About, ClusterPath, Error, Result, Trees};
-use contents::Contents;
+use contents::BenchContents;
 
 /// The size of each small file. It is too large to be stored inline with the metadata.
 pub const BENCH_SMALL_BYTES: u64 = 16 << 10;
@@ -104,7 +104,7 @@ impl Trees {
         Box::pin(async move {
             let own = path.join(directory_name().as_bytes());
             let directory = self.client.make(&own).directory().await.about(path)?;
-            let steps = measure(&Target::Cluster(directory, own.clone()), options).await;
+            let steps = measure(&BenchTarget::Cluster(directory, own.clone()), options).await;
             let is_purged = cluster::clean(&Trees::new(&self.client), &own).await;
             Ok(Bench { steps: steps?, stays_deleted: !is_purged? })
         })
@@ -117,7 +117,7 @@ pub fn bench_local<'a>(path: &'a Path, options: &'a BenchOptions) -> BoxFuture<'
         let own = path.canonicalize().about(path.display())?.join(directory_name());
         let mounted = eggs_mount_point::Mounted::over(&own).ok().flatten();
         tokio::fs::create_dir(&own).await.about(path.display())?;
-        let steps = measure(&Target::Local(own.clone()), options).await;
+        let steps = measure(&BenchTarget::Local(own.clone()), options).await;
         let removed = tokio::fs::remove_dir_all(&own).await.about(own.display());
         let stays_deleted = mounted.is_some_and(|mounted| mounted.is_ours());
         let bench = Bench { steps: steps?, stays_deleted };
@@ -132,13 +132,13 @@ fn directory_name() -> String {
 
 /// The directory in which a benchmark runs.
 #[derive(Clone)]
-enum Target {
+enum BenchTarget {
     Cluster(Directory, ClusterPath),
     Local(PathBuf),
 }
 
 /// One operation: a step for one file.
-struct Work {
+struct BenchOperation {
     step: BenchStep,
     /// The file's number, which determines its contents. The large file has number 0.
     file: u64,
@@ -146,7 +146,7 @@ struct Work {
     stop: CancellationToken,
 }
 
-impl Work {
+impl BenchOperation {
     fn name(&self) -> String {
         format!("file-{}", self.file)
     }
@@ -159,18 +159,18 @@ impl Work {
     /// Yields the offset and length of each chunk of the file, or an error once the run is stopped.
     fn chunks(&self) -> impl Iterator<Item = Result<(u64, usize)>> {
         (0..self.bytes).step_by(contents::CHUNK_BYTES).map(|offset| {
-            self.goes_on()
+            self.check_not_stopped()
                 .map(|()| (offset, (self.bytes - offset).min(contents::CHUNK_BYTES as u64) as usize))
         })
     }
 
-    fn goes_on(&self) -> Result {
+    fn check_not_stopped(&self) -> Result {
         if self.stop.is_cancelled() { Err(Error::stopped()) } else { Ok(()) }
     }
 }
 
-async fn measure(target: &Target, options: &BenchOptions) -> Result<Vec<Measured>> {
-    let contents = Contents::new();
+async fn measure(target: &BenchTarget, options: &BenchOptions) -> Result<Vec<Measured>> {
+    let contents = BenchContents::new();
     let mut steps = Vec::new();
     for (step, _) in BenchStep::ALL {
         let (files, bytes) = match step {
@@ -185,15 +185,15 @@ async fn measure(target: &Target, options: &BenchOptions) -> Result<Vec<Measured
         let began = Instant::now();
         let tasks = jobs.into_iter().map(|(files, mut contents)| {
             let stop = options.stop.clone();
-            let works = files.map(move |file| Work { step, file, bytes, stop: stop.clone() });
+            let works = files.map(move |file| BenchOperation { step, file, bytes, stop: stop.clone() });
             match target.clone() {
-                Target::Cluster(directory, path) => tokio::spawn(async move {
+                BenchTarget::Cluster(directory, path) => tokio::spawn(async move {
                     for work in works {
                         cluster::run(&directory, &path, &work, &mut contents).await?;
                     }
                     Ok(())
                 }),
-                Target::Local(path) => tokio::task::spawn_blocking(move || {
+                BenchTarget::Local(path) => tokio::task::spawn_blocking(move || {
                     works.into_iter().try_for_each(|work| local::run(&path, &work, &mut contents))
                 }),
             }

@@ -26,7 +26,7 @@ use eggs_proto::{InodeId, Time, pb};
 use parking_lot::Mutex;
 use tokio::sync::{OnceCell, Semaphore, SemaphorePermit};
 
-use self::left_out::Tally;
+use self::left_out::LeftOutTally;
 use crate::path::stat_behind_links;
 use crate::run::Run;
 use crate::{
@@ -60,7 +60,7 @@ impl Trees {
         options: &'a SyncOptions,
     ) -> Operation<'a, Synced> {
         Box::pin(async move {
-            let job = Job::new(self, source, Direction::Fetch, options);
+            let job = BucketSyncJob::new(self, source, BucketSyncDirection::Fetch, options);
             let fetched = async {
                 fetch::run(&job, destination).await?;
                 fetch::report_extras(&job).await
@@ -78,7 +78,7 @@ impl Trees {
         options: &'a SyncOptions,
     ) -> Operation<'a, Synced> {
         Box::pin(async move {
-            let job = Job::new(self, destination, Direction::Send, options);
+            let job = BucketSyncJob::new(self, destination, BucketSyncDirection::Send, options);
             let view = self.client.at(options.at).with_whole_trees();
             let sent = async {
                 let found = stat_behind_links(&view, source).await?;
@@ -132,13 +132,14 @@ impl Trees {
         bucket: &'a Bucket,
     ) -> Operation<'a, Synced> {
         Box::pin(async move {
-            let job = Job::new(self, bucket, Direction::Send, &SyncOptions::new().delete(true));
+            let job =
+                BucketSyncJob::new(self, bucket, BucketSyncDirection::Send, &SyncOptions::new().delete(true));
             let view = |time| -> View { self.client.at(time).with_whole_trees() };
             let source = (view(at), InodeId(export.directory), TreePath::from(&ClusterPath::root()));
             // An export from 0.3.0 has no `left_out` count, and its objects lack attributes, so compare it
             // with its bucket once.
             let since = since.filter(|_| export.left_out.is_some());
-            let tally = Arc::new(Tally::after(since.and(export.left_out.clone())));
+            let tally = Arc::new(LeftOutTally::after(since.and(export.left_out.clone())));
             let sent = send::run(&job, source, since.map(view), Some(export.id), Arc::clone(&tally)).await;
             // Report repeated denials as a rejection, not as a bucket error. After a bucket error the janitor
             // retries the same snapshot, whereas a later snapshot may no longer contain the denied keys.
@@ -153,18 +154,18 @@ impl Trees {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Direction {
+enum BucketSyncDirection {
     Fetch,
     Send,
 }
 
 /// State shared by the tasks of one copy.
-struct Job {
+struct BucketSyncJob {
     run: Run,
     /// Checks the existing files that an import would keep for lost data.
     damage: crate::damage::DamageCheck,
     bucket: Bucket,
-    direction: Direction,
+    direction: BucketSyncDirection,
     /// Number of server failures since the last [`BucketSyncJob::note_success`]. `denials` counts denied
     /// requests over the same period.
     server_failures: AtomicU32,
@@ -176,13 +177,18 @@ struct Job {
     objects_hide_directories: OnceCell<bool>,
 }
 
-impl Job {
-    fn new(trees: &Trees, bucket: &Bucket, direction: Direction, options: &SyncOptions) -> Arc<Job> {
+impl BucketSyncJob {
+    fn new(
+        trees: &Trees,
+        bucket: &Bucket,
+        direction: BucketSyncDirection,
+        options: &SyncOptions,
+    ) -> Arc<BucketSyncJob> {
         let rate = options.bytes_per_second.map(|rate| rate.max(SyncOptions::BYTES_PER_SECOND_MIN));
         let progress = rate.map_or_else(|| trees.progress.clone(), |rate| trees.progress.limited(rate));
         let memory = Semaphore::new(MEMORY_UNITS as usize);
         let summary = Mutex::default();
-        Job {
+        BucketSyncJob {
             run: Run::new(trees),
             damage: crate::damage::DamageCheck::new(&trees.client, options.checksum),
             bucket: bucket.paced(),
@@ -211,7 +217,7 @@ impl Job {
     fn failure(&self, key: &str, error: &eggs_cloud::Error) -> Error {
         // A server failure during an export counts as an outage, because it is not specific to the key that
         // is written.
-        if error.kind() == ErrorKind::Away && self.direction == Direction::Send {
+        if error.kind() == ErrorKind::Away && self.direction == BucketSyncDirection::Send {
             return Error::of_bucket(self.name(key), error);
         }
         self.read_failure(key, error)
@@ -240,7 +246,7 @@ impl Job {
     }
 
     /// Waits until `bytes` fit into the memory budget, and reserves them for a request or a copy.
-    async fn room(&self, bytes: u64) -> Option<SemaphorePermit<'_>> {
+    async fn reserve_memory(&self, bytes: u64) -> Option<SemaphorePermit<'_>> {
         self.memory.acquire_many(bytes.div_ceil(MEMORY_UNIT).clamp(1, MEMORY_UNITS) as u32).await.ok()
     }
 
@@ -257,7 +263,7 @@ impl Job {
     /// Returns whether a file `a` that exists beside a directory `a` is copied. In MinIO the file's object
     /// would hide that whole tree from a restore.
     async fn copies_second_names(&self) -> Result<bool> {
-        if self.direction == Direction::Fetch {
+        if self.direction == BucketSyncDirection::Fetch {
             return Ok(true);
         }
         let ask = || async { self.bucket.list("", None).await.map(|page| page.objects_hide_directories) };
@@ -266,7 +272,7 @@ impl Job {
     }
 
     /// Counts and reports the attributes that were not preserved in a copy.
-    fn lacks(&self, path: &TreePath, not_kept: NotKept) {
+    fn report_not_kept(&self, path: &TreePath, not_kept: NotKept) {
         self.run.report_not_kept(path, not_kept);
         self.summary.lock().copied.not_kept += not_kept;
     }

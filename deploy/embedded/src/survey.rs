@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::time::Instant;
 
-use eggs_blockd::Owner;
+use eggs_blockd::DiskOwner;
 use eggs_blockd::limits::CHECK_MAX;
 use eggs_blockd::offline::peek;
 use eggs_blockd::store::{Contents, SEGMENTS, inspect};
@@ -40,7 +40,7 @@ pub(crate) struct Disk {
     /// The failure domain that it was formatted in.
     pub domain: String,
     pub formatted_by: ClusterId,
-    pub owner: Owner,
+    pub owner: DiskOwner,
     pub has_backup: bool,
     /// It has had a block.
     pub has_segments: bool,

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use eggs_blockd::Owner;
+use eggs_blockd::DiskOwner;
 use eggs_blockd::offline::peek;
 use eggs_proto::{ClusterId, pb};
 use eggs_trees::path::quoted;
@@ -26,11 +26,11 @@ pub(crate) fn check_for_cluster(disks: &[Disk], cluster: ClusterId, map: &pb::Cl
     check(disks, |path, _| eggs_blockd::offline::is_usable_by(path, cluster, map))
 }
 
-fn check(disks: &[Disk], is_usable: impl Fn(&Path, Owner) -> bool) -> Result {
+fn check(disks: &[Disk], is_usable: impl Fn(&Path, DiskOwner) -> bool) -> Result {
     let folders = disks.iter().filter(|disk| !disk.is_bucket());
     let owned = folders.filter_map(|disk| Some((&disk.path, peek(Path::new(&disk.path))?.owner)));
     let foreign = owned.filter(|(path, owner)| !is_usable(Path::new(path), *owner)).collect::<Vec<_>>();
-    let Some(&(first, Owner { cluster, .. })) = foreign.first() else { return Ok(()) };
+    let Some(&(first, DiskOwner { cluster, .. })) = foreign.first() else { return Ok(()) };
     let theirs = foreign.iter().filter(|(_, owner)| owner.cluster == cluster);
     let paths = theirs.map(|(path, _)| quoted(path)).collect::<Vec<_>>().join(" ");
     let advice = if machine::has_data() {

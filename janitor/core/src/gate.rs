@@ -7,8 +7,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use eggs_proto::doubt::Destruction;
-use eggs_proto::hardware::Pool;
+use eggs_proto::doubt::DestructiveWork;
+use eggs_proto::hardware::DiskPool;
 use eggs_proto::{BlockServiceId, Time, backups, pb};
 
 use crate::disks::{Disk, Disks, Presence};
@@ -64,7 +64,7 @@ fn can_rebuild_from(
 /// Whether a span of this shape with blocks on the missing disks can be rebuilt. `given_up` has the disks
 /// that are gone and still hold blocks. Spans have already left the other written-off disks.
 fn can_rebuild(shape: &pb::Shape, disks: &Disks, given_up: &BTreeSet<BlockServiceId>) -> bool {
-    let pool = if shape.is_fitted() { shape.pool() } else { Pool::Class(shape.storage_class) };
+    let pool = if shape.is_fitted() { shape.pool() } else { DiskPool::Class(shape.storage_class) };
     // A fitted span needs a drive for each block, and any other only a disk.
     let places = |counts: &dyn Fn(BlockServiceId, &Disk) -> bool| {
         let ids = disks
@@ -115,7 +115,7 @@ pub fn disposal(disk: BlockServiceId, disks: &Disks) -> Disposal {
 /// Whether blocks that no shard knows may be erased now. In a cluster that is in doubt, it may be the shards
 /// that are wrong.
 pub fn allows_sweep(map: &pb::ClusterMapReply) -> bool {
-    !Destruction::Thinning.waits(map)
+    !DestructiveWork::Thinning.waits(map)
 }
 
 /// Whether the scrub of a disk may begin to erase the blocks that no shard knows. Only a backup that was made

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use eggs_client_core::layout::Storage;
 use eggs_client_core::needs::redundancy::{Claim, back_on_disks};
-use eggs_proto::hardware::Request;
+use eggs_proto::hardware::FitRequest;
 use eggs_proto::policy::class_name;
 use eggs_proto::{BlockServiceId, Time, flags, pb};
 
@@ -109,7 +109,7 @@ pub fn storage_on_return(
         let found = of_class(*storage_class).filter(has_room).count();
         let needed = layout.data() + layout.parity();
         let fits =
-            |fitting| disks.hardware().fit(&Request::new(size, (*storage_class).into(), fitting)).is_ok();
+            |fitting| disks.hardware().fit(&FitRequest::new(size, (*storage_class).into(), fitting)).is_ok();
         if !layout.fitting().map_or(found >= needed, fits) {
             let class = class_name((*storage_class).into());
             return Err(format!(

@@ -4,8 +4,8 @@
 
 use std::time::Duration;
 
-use eggs_backup_core::writer::Round;
-use eggs_backup_core::{BackupError, Keep, Writer, place};
+use eggs_backup_core::writer::BackupRoundOptions;
+use eggs_backup_core::{BackupError, BackupWriter, CutRetention, place};
 use eggs_client::upkeep::ServedPlace;
 use eggs_proto::backups::awaits_review;
 use eggs_proto::{BlockServiceId, Time, pb};
@@ -107,7 +107,7 @@ async fn rounds(context: &Context, id: BlockServiceId) {
 async fn round(
     context: &Context,
     id: BlockServiceId,
-    writer: &mut Option<Writer<ServedPlace>>,
+    writer: &mut Option<BackupWriter<ServedPlace>>,
     begun: Begun,
     may_be_long: bool,
 ) -> Result<(), BackupError> {
@@ -148,14 +148,15 @@ async fn round(
         return Err(BackupError::Contents(why.clone()));
     }
     let is_held = context.backups.is_held();
-    let cut = writer.cut(context, Round { not_before: asked_at(&map), complete_at, is_held }).await?;
+    let cut =
+        writer.cut(context, BackupRoundOptions { not_before: asked_at(&map), complete_at, is_held }).await?;
     snapshot::remove_all_but(context, &[complete_at]).await?;
     context.backups.end_round(id, begun, writer, cut);
     copied.map(drop).map_err(BackupError::Contents)
 }
 
 /// Whether a file that the last backup has whole lacks a copy now, as after a restripe.
-async fn has_lost_copies(context: &Context, writer: &Writer<ServedPlace>) -> Result<bool, BackupError> {
+async fn has_lost_copies(context: &Context, writer: &BackupWriter<ServedPlace>) -> Result<bool, BackupError> {
     let complete_at = writer.complete_at();
     if complete_at.is_unset() {
         return Ok(false);
@@ -169,7 +170,7 @@ async fn has_lost_copies(context: &Context, writer: &Writer<ServedPlace>) -> Res
 /// missing.
 async fn complete(
     context: &Context,
-    writer: &mut Writer<ServedPlace>,
+    writer: &mut BackupWriter<ServedPlace>,
     before: Time,
     not_before: Time,
 ) -> Result<Result<Time, String>, BackupError> {
@@ -183,7 +184,7 @@ async fn complete(
 /// Copies the spans of the files that were published between two instants, and follows the logs meanwhile.
 async fn copy(
     context: &Context,
-    writer: &mut Writer<ServedPlace>,
+    writer: &mut BackupWriter<ServedPlace>,
     before: Time,
     until: Time,
 ) -> Result<Result<(), String>, BackupError> {
@@ -209,7 +210,7 @@ async fn copy(
 async fn follow_until_due(
     context: &Context,
     id: BlockServiceId,
-    writer: &mut Writer<ServedPlace>,
+    writer: &mut BackupWriter<ServedPlace>,
     map: &pb::ClusterMapReply,
     next: Instant,
 ) -> Result<(), BackupError> {
@@ -227,7 +228,7 @@ async fn follow_until_due(
 /// Follows the logs until `next`, or until people ask for a round.
 async fn follow_until(
     context: &Context,
-    writer: &mut Writer<ServedPlace>,
+    writer: &mut BackupWriter<ServedPlace>,
     map: &pb::ClusterMapReply,
     next: Instant,
 ) -> Result<(), BackupError> {
@@ -244,7 +245,7 @@ async fn follow_until(
 }
 
 /// A cluster that does not answer now may do so at the cut.
-async fn follow(context: &Context, writer: &mut Writer<ServedPlace>) -> Result<(), BackupError> {
+async fn follow(context: &Context, writer: &mut BackupWriter<ServedPlace>) -> Result<(), BackupError> {
     match writer.follow(context).await {
         Err(BackupError::Source(_)) => Ok(()),
         followed => followed,
@@ -259,6 +260,6 @@ pub(super) fn bucket_id(map: &pb::ClusterMapReply) -> Option<BlockServiceId> {
     bucket(map).map(|bucket| BlockServiceId(bucket.block_service))
 }
 
-fn keep(map: &pb::ClusterMapReply) -> Keep {
-    Keep::For(bucket(map).map_or(Duration::MAX, |bucket| Duration::from_nanos(bucket.keep_ns)))
+fn keep(map: &pb::ClusterMapReply) -> CutRetention {
+    CutRetention::For(bucket(map).map_or(Duration::MAX, |bucket| Duration::from_nanos(bucket.keep_ns)))
 }

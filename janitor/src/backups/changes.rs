@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use eggs_backup_core::Writer;
+use eggs_backup_core::BackupWriter;
 use eggs_client::upkeep::ServedPlace;
 use eggs_proto::{BlockServiceId, GroupId, Time, pb};
 use tokio::time::Instant;
@@ -17,7 +17,7 @@ const IDLE_LOOK: Duration = Duration::from_secs(600);
 pub(super) async fn until_behind(
     context: &Context,
     id: BlockServiceId,
-    writer: &Writer<ServedPlace>,
+    writer: &BackupWriter<ServedPlace>,
     mut known_index: u64,
 ) {
     let mut maps = context.map.receiver();

@@ -1,8 +1,8 @@
 //! Removes the backups of disks that are no longer places, or that keep a purge from freeing space. None goes
 //! before it was compared with the cluster (BK-8).
 
-use eggs_backup_core::{BackupError, Source as _, choose, lines, place};
-use eggs_proto::doubt::Destruction;
+use eggs_backup_core::{BackupError, BackupSource as _, choose, lines, place};
+use eggs_proto::doubt::DestructiveWork;
 use eggs_proto::{BlockServiceId, Time, pb};
 
 use super::{INTERVAL, note_if_ahead};
@@ -28,7 +28,7 @@ async fn in_the_way(context: &Context, map: &pb::ClusterMapReply) -> Vec<BlockSe
         return Vec::new();
     }
     let Ok(pins) = context.upkeep.pins().await else { return Vec::new() };
-    choose::in_the_way(map, context.now().since(Time(pins.purge_fence)))
+    choose::blocking_purge(map, context.now().since(Time(pins.purge_fence)))
 }
 
 async fn clear(context: &Context, id: BlockServiceId, may_go: impl Fn() -> bool) {
@@ -50,7 +50,7 @@ async fn try_clear(
     }
     // A janitor that has taken over may have chosen this disk.
     let map = context.registry.map(false).await.map_err(|error| BackupError::Source(error.to_string()))?;
-    if context.is_chosen(&map) && !Destruction::Thinning.waits(&map) && may_go() {
+    if context.is_chosen(&map) && !DestructiveWork::Thinning.waits(&map) && may_go() {
         tracing::info!(disk = %id, "removing the backup of a disk");
         place::clear(&served).await?;
     }

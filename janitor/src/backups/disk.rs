@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use eggs_backup_core::writer::Round;
-use eggs_backup_core::{BackupError, Keep, Writer};
+use eggs_backup_core::writer::BackupRoundOptions;
+use eggs_backup_core::{BackupError, BackupWriter, CutRetention};
 use eggs_client::upkeep::ServedPlace;
 use eggs_proto::{BlockServiceId, Time, pb};
 use tokio::time::Instant;
@@ -51,17 +51,18 @@ async fn rounds(context: &Context, id: BlockServiceId) {
 async fn round(
     context: &Context,
     id: BlockServiceId,
-    writer: &mut Option<Writer<ServedPlace>>,
+    writer: &mut Option<BackupWriter<ServedPlace>>,
     map: &pb::ClusterMapReply,
     begun: Begun,
 ) -> Result<(), BackupError> {
     check_clocks(map)?;
     let writer = match writer {
         Some(writer) => writer,
-        None => writer.insert(open(context, id, Keep::Newest).await?),
+        None => writer.insert(open(context, id, CutRetention::Newest).await?),
     };
     check_if_asked(context, id, writer, map).await?;
-    let round = Round { not_before: asked_at(map), complete_at: Time::ZERO, is_held: begun.is_held };
+    let round =
+        BackupRoundOptions { not_before: asked_at(map), complete_at: Time::ZERO, is_held: begun.is_held };
     let cut = writer.cut(context, round).await?;
     context.backups.end_round(id, begun, writer, cut);
     Ok(())

@@ -9,8 +9,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use eggs_backup_core::{BackupError, Listing, Source as _, place};
-use eggs_proto::doubt::Destruction;
+use eggs_backup_core::{BackupError, BackupSource as _, PlaceListing, place};
+use eggs_proto::doubt::DestructiveWork;
 use eggs_proto::pb::change_backups::Change;
 use eggs_proto::pb::registry_request::Op;
 use eggs_proto::{BlockId, BlockServiceId, ShardId, flags, pb};
@@ -43,7 +43,7 @@ fn due<'m>(map: &'m pb::ClusterMapReply, swept: &BTreeSet<u64>) -> Vec<&'m pb::B
     let is_away = |info: &pb::BlockServiceInfo| {
         info.flags & (flags::BUCKET | flags::DECOMMISSIONED) == 0 && !is_usable(info)
     };
-    if !is_restored || Destruction::Thinning.waits(map) || map.block_services.iter().any(is_away) {
+    if !is_restored || DestructiveWork::Thinning.waits(map) || map.block_services.iter().any(is_away) {
         return Vec::new();
     }
     map.block_services.iter().filter(|info| is_usable(info) && !swept.contains(&info.id)).collect()
@@ -84,7 +84,7 @@ async fn sweep_all(context: &Context, swept: &mut BTreeSet<u64>) -> Result<(), B
 
 async fn has_other_line(context: &Context, id: BlockServiceId) -> Result<bool, BackupError> {
     let served = context.upkeep.backup_place(id);
-    let Some(&oldest) = Listing::read(&served).await?.manifests().first() else { return Ok(false) };
+    let Some(&oldest) = PlaceListing::read(&served).await?.manifests().first() else { return Ok(false) };
     Ok(place::read_manifest(&served, oldest).await?.cluster_id[..] != context.registry.cluster().0[..])
 }
 

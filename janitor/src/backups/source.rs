@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use eggs_backup_core::lines::Review;
-use eggs_backup_core::{BackupError, Source};
+use eggs_backup_core::lines::BackupReview;
+use eggs_backup_core::{BackupError, BackupSource};
 use eggs_proto::limits::CLOCK_AHEAD_MAX;
 use eggs_proto::pb::registry_reply::Result as Answer;
 use eggs_proto::pb::registry_request::Op;
@@ -11,7 +11,7 @@ use eggs_proto::{GroupId, Time, pb};
 
 use crate::context::Context;
 
-impl Source for Context {
+impl BackupSource for Context {
     async fn read_log(&self, group: GroupId, op: pb::ReadLog) -> Result<pb::ReadLogReply, String> {
         self.upkeep.read_log(group, op).await.map_err(|error| error.to_string())
     }
@@ -32,8 +32,8 @@ impl Source for Context {
         self.client.now()
     }
 
-    fn review(&self) -> Review {
-        Review::of(&self.map.get())
+    fn review(&self) -> BackupReview {
+        BackupReview::of(&self.map.get())
     }
 
     /// A run only needs an id that no other has, so the time will do if the system fails.

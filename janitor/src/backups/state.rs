@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use eggs_backup_core::horizon::{Promise, Promises};
-use eggs_backup_core::{BackupError, Place, Writer, files};
+use eggs_backup_core::horizon::{BackupPromise, BackupPromises};
+use eggs_backup_core::{BackupError, BackupStorage, BackupWriter, files};
 use eggs_janitor_core::Disks;
 use eggs_janitor_core::tiers::full_classes;
 use eggs_proto::backups::takes_backups;
@@ -36,7 +36,7 @@ struct State {
 #[derive(Debug, Default)]
 struct Progress {
     report: pb::BackupPlace,
-    promise: Promise,
+    promise: BackupPromise,
     /// The place lacks nothing that the map shows.
     is_idle: bool,
     /// The place itself has failed its last finished round. Unlike [`BackupPromise::is_failing`], this stays
@@ -50,8 +50,8 @@ struct Progress {
 #[derive(Debug)]
 struct Hold {
     until: Time,
-    disks: Vec<Promise>,
-    bucket: Option<Promise>,
+    disks: Vec<BackupPromise>,
+    bucket: Option<BackupPromise>,
 }
 
 /// A round that has begun.
@@ -63,7 +63,7 @@ pub(super) struct Begun {
 
 impl Backups {
     /// What the places need now. `None`: the cluster's level has no backups.
-    pub fn promises(&self, map: &pb::ClusterMapReply) -> Option<Promises> {
+    pub fn promises(&self, map: &pb::ClusterMapReply) -> Option<BackupPromises> {
         map.backup_settings.as_ref()?;
         let state = self.state.borrow();
         let held = state.hold.iter().flat_map(|hold| &hold.disks);
@@ -71,12 +71,12 @@ impl Backups {
         let held = state.hold.as_ref().and_then(|hold| hold.bucket.clone());
         let present = state.bucket.as_ref().map(|progress| progress.promise.clone());
         // Until its task has begun, nothing is known of the bucket's cuts.
-        let bucket = held.or(present).or_else(|| bucket_id(map).map(|_| Promise::default()));
+        let bucket = held.or(present).or_else(|| bucket_id(map).map(|_| BackupPromise::default()));
         // A janitor that has just taken over has no places yet, but the backups of the one before it still
         // count.
         let has_chosen = !state.disks.is_empty() || !map.block_services.iter().any(takes_backups);
         let are_disks_full = has_chosen && !full_classes(&Disks::of(map)).is_empty();
-        Some(Promises { disks, bucket, are_disks_full })
+        Some(BackupPromises { disks, bucket, are_disks_full })
     }
 
     /// Asks for a round on each disk, and waits for them.
@@ -187,7 +187,13 @@ impl Backups {
     }
 
     /// Records a round that has made sure that the place has everything up to `cut`.
-    pub(super) fn end_round(&self, id: BlockServiceId, begun: Begun, writer: &Writer<impl Place>, cut: Time) {
+    pub(super) fn end_round(
+        &self,
+        id: BlockServiceId,
+        begun: Begun,
+        writer: &BackupWriter<impl BackupStorage>,
+        cut: Time,
+    ) {
         let newest = writer.newest();
         self.change(id, |progress| {
             progress.hurries = begun.hurries;
@@ -264,7 +270,7 @@ impl Hold {
         let mut disks = state.disks.values().map(|progress| progress.promise.clone()).collect::<Vec<_>>();
         if disks.is_empty() {
             // This janitor has just taken over, and does not know what the drill reads.
-            disks.push(Promise::default());
+            disks.push(BackupPromise::default());
         }
         let bucket = state.bucket.as_ref().map(|progress| progress.promise.clone());
         Hold { until: Time::ZERO, disks, bucket }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use eggs_client::upkeep::Claims;
+use eggs_client::upkeep::ClaimFinder;
 use eggs_client::{Census, ClientError};
 use eggs_janitor_core::collect::{Sum, Visit};
 use eggs_janitor_core::limits::History;
@@ -119,7 +119,7 @@ async fn below(context: &Context, census: &Census, directory: InodeId) -> Result
     if directory.is_anchor() {
         return Ok(Vec::new());
     }
-    let mut below = Claims::for_writer(&context.upkeep).anchors_with_history(directory).await?;
+    let mut below = ClaimFinder::for_writer(&context.upkeep).anchors_with_history(directory).await?;
     let children = census.children(directory).await?;
     below.extend(children.into_iter().filter(|child| child.usage.past_files > 0).map(|child| child.inode));
     Ok(below)

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use eggs_client::ClientError;
-use eggs_client::upkeep::Claims;
+use eggs_client::upkeep::ClaimFinder;
 use eggs_client::upkeep::Keepers;
 use eggs_janitor_core::Share;
 use eggs_janitor_core::collect::{self, Sum};
@@ -155,7 +155,7 @@ impl<'a> Round<'a> {
             let longest = *self.longest.get_or_try_init(|| upkeep.longest_kept(self.now)).await?;
             places.longest = Some(longest);
             let found = if longest.has_versioning || self.context.map.get().has_quotas {
-                Claims::for_writer(upkeep).link_places(directory).await?
+                ClaimFinder::for_writer(upkeep).link_places(directory).await?
             } else {
                 None
             };

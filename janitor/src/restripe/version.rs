@@ -1,6 +1,6 @@
 //! Rewrites one version, unless that would take redundancy from one of its needs (JA-14).
 
-use eggs_client::upkeep::{Need, Restripe, strongest};
+use eggs_client::upkeep::{Need, RestripeProposal, strongest};
 use eggs_client::{ClientError, Directory, Entry, Span};
 use eggs_proto::limits::{SWAP_SPANS_BEFORE_LOANS, SWAP_SPANS_MAX};
 use eggs_proto::{InodeId, pb, policy};
@@ -64,7 +64,7 @@ pub(super) async fn rewrite(
 ) -> Result<Outcome, ClientError> {
     let size = context.client.stat_inode(file).await?.size;
     let has = context.upkeep.redundancy_of(file).await?;
-    let restripe = Restripe { size, has, to: directory.policies() };
+    let restripe = RestripeProposal { size, has, to: directory.policies() };
     let listed = entry.map(|entry| (directory.inode(), entry));
     let spared_for = || async {
         if restripe.may_weaken() {

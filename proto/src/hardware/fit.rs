@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Disk, FLASH, HDD, Hardware, Pool, Protection};
+use super::{DiskModel, DiskPool, FLASH, FaultTolerance, HDD, Hardware};
 use crate::limits::{CELL_BYTES_MIN, DATA_BLOCKS_MAX};
 use crate::pb;
 use crate::policy::{DEFAULT_CELL_BYTES, DEFAULT_MIRROR_BYTES, DEFAULT_SPAN_BYTES, mirror_bytes_max};
@@ -14,7 +14,7 @@ const DATA_BLOCKS: u32 = 4;
 
 /// A span that needs a layout.
 #[derive(Debug, Clone, Copy)]
-pub struct Request<'a> {
+pub struct FitRequest<'a> {
     pub size: u32,
     /// The span's storage class. With [`pb::Fit::AnyClass`] this is only a preference.
     pub storage_class: u32,
@@ -28,13 +28,13 @@ pub struct Request<'a> {
     pub spares_slow: bool,
 }
 
-impl Request<'_> {
-    pub fn new(size: u32, storage_class: u32, fitting: pb::Fitting) -> Request<'static> {
-        Request { size, storage_class, fitting, avoid: &[], keeps_reserve: false, spares_slow: false }
+impl FitRequest<'_> {
+    pub fn new(size: u32, storage_class: u32, fitting: pb::Fitting) -> FitRequest<'static> {
+        FitRequest { size, storage_class, fitting, avoid: &[], keeps_reserve: false, spares_slow: false }
     }
 
-    fn pool(&self) -> Pool {
-        Pool::of(self.fitting.fit(), self.storage_class)
+    fn pool(&self) -> DiskPool {
+        DiskPool::of(self.fitting.fit(), self.storage_class)
     }
 
     fn is_small(&self) -> bool {
@@ -60,8 +60,8 @@ impl Request<'_> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Fitted {
     pub layout: pb::SpanLayout,
-    pub pool: Pool,
-    pub protection: Protection,
+    pub pool: DiskPool,
+    pub protection: FaultTolerance,
     pub spares_slow: bool,
 }
 
@@ -73,7 +73,7 @@ pub enum Shortage {
         needed: u32,
         alive: u32,
     },
-    Room(Protection),
+    Room(FaultTolerance),
 }
 
 impl pb::SpanLayout {
@@ -96,9 +96,9 @@ pub(crate) fn data_max(parity: u32) -> u32 {
 
 impl Hardware {
     /// Returns the widest layout for which there is enough free space.
-    pub fn fit(&self, request: &Request<'_>) -> Result<Fitted, Shortage> {
+    pub fn fit(&self, request: &FitRequest<'_>) -> Result<Fitted, Shortage> {
         let protection = self.protection(request.pool(), request.fitting.parity_min);
-        let takes = |disk: &Disk, bytes: u64| {
+        let takes = |disk: &DiskModel, bytes: u64| {
             let has_room = disk.available_bytes >= bytes && (disk.has_reserve() || !request.keeps_reserve);
             disk.is_alive && has_room && !request.avoid.contains(&disk.id)
         };
@@ -133,8 +133,8 @@ impl Hardware {
         };
         let either = |first, second| if disks.contains_key(&first) { first } else { second };
         let (small, large) = match self.default_pool() {
-            Pool::Class(class) => (class, class),
-            Pool::Mixed => (either(FLASH, HDD), either(HDD, FLASH)),
+            DiskPool::Class(class) => (class, class),
+            DiskPool::Mixed => (either(FLASH, HDD), either(HDD, FLASH)),
         };
         pb::Layouts {
             losses: self.losses,
@@ -146,7 +146,7 @@ impl Hardware {
 
     fn usual(&self, fit: pb::Fit, small_class: u32, large_class: u32) -> pb::UsualLayouts {
         let layout = |size, class| {
-            let request = Request::new(size, class, pb::Fitting::new(fit, 0));
+            let request = FitRequest::new(size, class, pb::Fitting::new(fit, 0));
             let protection = self.protection_on(request.pool(), 0, &|disk| !disk.is_written_off);
             self.fit_on(&request, protection, &|disk, _| !disk.is_written_off).map(|fitted| fitted.layout)
         };
@@ -161,12 +161,12 @@ impl Hardware {
     /// given size.
     fn fit_on(
         &self,
-        request: &Request<'_>,
-        protection: Protection,
-        takes: &dyn Fn(&Disk, u64) -> bool,
+        request: &FitRequest<'_>,
+        protection: FaultTolerance,
+        takes: &dyn Fn(&DiskModel, u64) -> bool,
     ) -> Option<Fitted> {
         let parity = protection.parity;
-        let in_pool = |pool: Pool, storage_class: u32| {
+        let in_pool = |pool: DiskPool, storage_class: u32| {
             let has_places = |&data: &u32| {
                 let bytes = request.block_bytes(data);
                 let places = self.places(pool, protection.per_domain(), &|disk| takes(disk, bytes));
@@ -178,19 +178,19 @@ impl Hardware {
             Some(Fitted { layout, pool, protection, spares_slow: false })
         };
         let anywhere = in_pool(request.pool(), request.storage_class)?;
-        if request.pool() != Pool::Mixed || self.mixes_classes && !request.is_small() {
+        if request.pool() != DiskPool::Mixed || self.mixes_classes && !request.is_small() {
             return Some(anywhere);
         }
         let classes = if request.storage_class == FLASH { [FLASH, HDD] } else { [HDD, FLASH] };
-        let mut apart = classes.into_iter().filter_map(|class| in_pool(Pool::Class(class), class));
+        let mut apart = classes.into_iter().filter_map(|class| in_pool(DiskPool::Class(class), class));
         // Stay within one storage class only if that does not turn a stripe into a mirror.
         Some(apart.find(|apart| apart.layout.data >= anywhere.layout.data.min(2)).unwrap_or(anywhere))
     }
 
     /// Returns the maximum number of data blocks in this pool. A span that is written while a failure domain
     /// is offline must be narrow enough to be spread out when the domain returns.
-    pub(super) fn data_max(&self, pool: Pool, parity: u32) -> u32 {
-        let whole = Protection { parity, ..self.goal(pool) };
+    pub(super) fn data_max(&self, pool: DiskPool, parity: u32) -> u32 {
+        let whole = FaultTolerance { parity, ..self.goal(pool) };
         let places = self.places(pool, whole.per_domain(), &|_| true) as u32;
         places.saturating_sub(parity).clamp(1, data_max(parity))
     }

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Disk, FLASH, HDD, Hardware, Pool, Protection, Request, Shortage, drives};
+use super::{DiskModel, DiskPool, FLASH, FaultTolerance, FitRequest, HDD, Hardware, Shortage, drives};
 use crate::limits::CLASS_CLOUD;
 use crate::{pb, policy};
 
@@ -36,13 +36,13 @@ impl Storable {
 /// The drives and failure domains that the next stripe must use, so that no capacity is left unusable in the
 /// end.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Dues {
+pub struct RequiredPlacements {
     pub drives: BTreeSet<u64>,
     /// For each such failure domain, one of its disks and the number of blocks that the domain should get.
     pub domains: Vec<(u64, usize)>,
 }
 
-pub(super) type Measure = fn(&Disk) -> u64;
+pub(super) type Measure = fn(&DiskModel) -> u64;
 pub(super) const AVAILABLE: Measure = |disk| disk.available_bytes;
 pub(super) const CAPACITY: Measure = |disk| disk.capacity_bytes;
 
@@ -55,19 +55,21 @@ impl Hardware {
             return None;
         }
         let Some(fitting) = policy::fitting(policies) else { return Some(self.storable_as(usual, size)) };
-        let pool = Pool::of(fitting.fit(), usual.storage_class);
+        let pool = DiskPool::of(fitting.fit(), usual.storage_class);
         let protection = self.protection(pool, fitting.parity_min);
         Some(Storable {
             bytes: self.data_bytes(pool, protection, AVAILABLE),
             capacity_bytes: self.data_bytes(pool, protection, CAPACITY),
-            layout: self.fit(&Request::new(size, usual.storage_class, fitting)).map(|fitted| fitted.layout),
+            layout: self
+                .fit(&FitRequest::new(size, usual.storage_class, fitting))
+                .map(|fitted| fitted.layout),
         })
     }
 
     /// Computes the free space for an exact layout. Such a layout only needs one disk per block, and runs out
     /// of space when its shortest lane is full.
     fn storable_as(&self, layout: pb::SpanLayout, size: u32) -> Storable {
-        let disks = || usable(&self.disks, Pool::Class(layout.storage_class));
+        let disks = || usable(&self.disks, DiskPool::Class(layout.storage_class));
         let needed = layout.blocks();
         let bytes = |measure: Measure| {
             shortest(&fold(disks().map(measure).collect(), needed as usize))
@@ -78,7 +80,7 @@ impl Hardware {
         let next = if alive < needed {
             Err(Shortage::Drives { needed, alive })
         } else if roomy.count() < needed as usize {
-            Err(Shortage::Room(Protection { parity: layout.parity, survives_domain: false }))
+            Err(Shortage::Room(FaultTolerance { parity: layout.parity, survives_domain: false }))
         } else {
             Ok(layout)
         };
@@ -87,47 +89,53 @@ impl Hardware {
 
     /// Returns the required placements for a stripe of `blocks` blocks, of which one failure domain may hold
     /// `per_domain`.
-    pub fn dues(&self, pool: Pool, blocks: usize, per_domain: usize) -> Dues {
+    pub fn required_placements(
+        &self,
+        pool: DiskPool,
+        blocks: usize,
+        per_domain: usize,
+    ) -> RequiredPlacements {
         let by_domain = self.lanes_by_domain(pool, per_domain.min(blocks), AVAILABLE);
         let even = shortest(&fold(by_domain.concat(), blocks)).max(1);
-        let mut dues = Dues::default();
+        let mut required_placements = RequiredPlacements::default();
         for (domain, lanes) in self.domains().zip(by_domain) {
             let due = lanes.iter().filter(|&&lane| lane >= even).count();
             if due > 0 {
-                dues.domains.push((domain[0].id, due));
+                required_placements.domains.push((domain[0].id, due));
                 let least = even.max(shortest(&lanes));
-                let large = drives(domain).filter(|drive| room(drive, pool, AVAILABLE) >= least);
-                dues.drives.extend(large.map(|drive| drive[0].drive));
+                let large = drives(domain).filter(|drive| drive_space(drive, pool, AVAILABLE) >= least);
+                required_placements.drives.extend(large.map(|drive| drive[0].drive));
             }
         }
-        dues
+        required_placements
     }
 
     pub(super) fn gains_by_mixing(&self) -> bool {
-        let protection = self.protection(Pool::Mixed, 0);
+        let protection = self.protection(DiskPool::Mixed, 0);
         let bytes = |pool| self.data_bytes(pool, protection, AVAILABLE);
-        let mixed = bytes(Pool::Mixed);
-        bytes(Pool::Class(FLASH)).saturating_add(bytes(Pool::Class(HDD))) < mixed - mixed / UNUSED_PARTS
+        let mixed = bytes(DiskPool::Mixed);
+        bytes(DiskPool::Class(FLASH)).saturating_add(bytes(DiskPool::Class(HDD)))
+            < mixed - mixed / UNUSED_PARTS
     }
 
-    pub(super) fn data_bytes(&self, pool: Pool, protection: Protection, measure: Measure) -> u64 {
+    pub(super) fn data_bytes(&self, pool: DiskPool, protection: FaultTolerance, measure: Measure) -> u64 {
         let parity = protection.parity as usize;
         let blocks = self.data_max(pool, protection.parity) as usize + parity;
         let lanes = self.lanes_by_domain(pool, protection.per_domain().min(blocks), measure).concat();
         fold(lanes, blocks).into_iter().skip(parity).fold(0, u64::saturating_add)
     }
 
-    fn lanes_by_domain(&self, pool: Pool, count: usize, measure: Measure) -> Vec<Vec<u64>> {
-        let rooms = |domain| drives(domain).map(|drive| room(drive, pool, measure)).collect();
+    fn lanes_by_domain(&self, pool: DiskPool, count: usize, measure: Measure) -> Vec<Vec<u64>> {
+        let rooms = |domain| drives(domain).map(|drive| drive_space(drive, pool, measure)).collect();
         self.domains().map(|domain| fold(rooms(domain), count)).collect()
     }
 }
 
-fn usable(disks: &[Disk], pool: Pool) -> impl Iterator<Item = &Disk> {
+fn usable(disks: &[DiskModel], pool: DiskPool) -> impl Iterator<Item = &DiskModel> {
     disks.iter().filter(move |disk| disk.is_alive && pool.has(disk.storage_class))
 }
 
-pub(super) fn room(drive: &[Disk], pool: Pool, measure: Measure) -> u64 {
+pub(super) fn drive_space(drive: &[DiskModel], pool: DiskPool, measure: Measure) -> u64 {
     usable(drive, pool).map(measure).fold(0, u64::saturating_add)
 }
 

@@ -2,7 +2,7 @@
 //! waits for it, so both use this module.
 
 use super::fit::data_max;
-use super::{Fitted, Hardware, Pool, Protection, Request, default_losses};
+use super::{DiskPool, FaultTolerance, FitRequest, Fitted, Hardware, default_losses};
 use crate::pb;
 use crate::policy::mirror_bytes_max;
 
@@ -12,8 +12,8 @@ impl pb::Shape {
     }
 
     /// Returns the pool of disks that may hold the blocks of spans with this shape.
-    pub fn pool(&self) -> Pool {
-        Pool::of(self.fit(), self.storage_class)
+    pub fn pool(&self) -> DiskPool {
+        DiskPool::of(self.fit(), self.storage_class)
     }
 
     /// Returns whether shards index the files with spans of this shape, because such spans are likely to be
@@ -47,7 +47,7 @@ impl Hardware {
             self.wanted_losses(shape.pool())
         };
         let parity = wanted.min(fitted.protection.parity);
-        let worthwhile = Protection { parity, ..fitted.protection };
+        let worthwhile = FaultTolerance { parity, ..fitted.protection };
         (!worthwhile.is_met_by(shape)).then_some(fitted)
     }
 
@@ -67,7 +67,8 @@ impl Hardware {
         let kept = in_stripe.max(self.goal(shape.pool()).parity).min(shape.parity);
         let fitting = shape.is_fitted().then(|| pb::Fitting::new(shape.fit(), kept.max(parity_min)))?;
         // A narrower stripe uses more space, so leave the reserve for writers.
-        self.fit(&Request { keeps_reserve: true, ..Request::new(size, shape.storage_class, fitting) }).ok()
+        self.fit(&FitRequest { keeps_reserve: true, ..FitRequest::new(size, shape.storage_class, fitting) })
+            .ok()
     }
 
     /// Returns whether a failure domain is so large that spans of this shape must put extra blocks there, or
@@ -79,7 +80,7 @@ impl Hardware {
         let blocks = shape.data as usize + shape.parity as usize;
         let domains = self.places(shape.pool(), 1, &|disk| disk.is_alive).max(1);
         let per_domain = self.protection(shape.pool(), shape.parity).per_domain();
-        let dues = self.dues(shape.pool(), blocks, per_domain).domains;
+        let dues = self.required_placements(shape.pool(), blocks, per_domain).domains;
         // Even in an evenly spread span, some domains have one block more than the rest.
         let even = blocks / domains;
         let with_more = blocks % domains;
@@ -90,7 +91,7 @@ impl Hardware {
     fn at_least_as_strong(&self, shape: &pb::Shape, size: u32, parity_min: u32) -> Option<Fitted> {
         let fitting =
             shape.is_fitted().then(|| pb::Fitting::new(shape.fit(), shape.spare_drives().max(parity_min)))?;
-        let request = Request::new(size, shape.storage_class, fitting);
-        self.fit(&Request { keeps_reserve: true, spares_slow: true, ..request }).ok()
+        let request = FitRequest::new(size, shape.storage_class, fitting);
+        self.fit(&FitRequest { keeps_reserve: true, spares_slow: true, ..request }).ok()
     }
 }

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use super::lanes::{AVAILABLE, CAPACITY, Measure, room};
-use super::{DOMAINS_MIN, Disk, Hardware, Pool, default_losses, drives};
+use super::lanes::{AVAILABLE, CAPACITY, Measure, drive_space};
+use super::{DOMAINS_MIN, DiskModel, DiskPool, Hardware, default_losses, drives};
 use crate::pb;
 
 /// Two drives count as similar in size if the smaller has at least this percentage of the larger drive's
@@ -18,12 +18,12 @@ const EQUAL_PARTS: u64 = 100;
 /// Measures the free space that a disk would have without its blocks.
 const WITHOUT_BLOCKS: Measure = |disk| disk.available_bytes.saturating_add(disk.used_bytes);
 
-impl Pool {
+impl DiskPool {
     /// Returns the number that identifies this pool in a [`pb::PoolTarget`].
     fn number(self) -> u32 {
         match self {
-            Pool::Class(class) => class,
-            Pool::Mixed => 0,
+            DiskPool::Class(class) => class,
+            DiskPool::Mixed => 0,
         }
     }
 }
@@ -31,25 +31,25 @@ impl Pool {
 impl Hardware {
     /// Returns the number of drive losses that fitted spans should survive. There may be too few drives to
     /// achieve this.
-    pub fn wanted_losses(&self, pool: Pool) -> u32 {
+    pub fn wanted_losses(&self, pool: DiskPool) -> u32 {
         self.losses.unwrap_or_else(|| self.target(pool).losses)
     }
 
-    pub(super) fn target(&self, pool: Pool) -> pb::PoolTarget {
+    pub(super) fn target(&self, pool: DiskPool) -> pb::PoolTarget {
         let stored = self.targets.iter().find(|target| target.storage_class == pool.number());
         stored.copied().unwrap_or_else(|| self.default_target(pool))
     }
 
-    fn default_target(&self, pool: Pool) -> pb::PoolTarget {
+    fn default_target(&self, pool: DiskPool) -> pb::PoolTarget {
         let losses = default_losses(self.drives(pool));
         pb::PoolTarget { storage_class: pool.number(), losses, former_losses: losses, ignores_domains: false }
     }
 
     /// Returns the pools that have a disk or a stored target.
-    fn pools(&self) -> BTreeSet<Pool> {
+    fn pools(&self) -> BTreeSet<DiskPool> {
         let classes = self.disks.iter().map(|disk| disk.storage_class);
         let numbers = classes.chain(self.targets.iter().map(|target| target.storage_class));
-        numbers.filter(|&number| number != 0).map(Pool::Class).chain([Pool::Mixed]).collect()
+        numbers.filter(|&number| number != 0).map(DiskPool::Class).chain([DiskPool::Mixed]).collect()
     }
 
     /// Returns the targets that a new cluster with these drives would get.
@@ -82,7 +82,7 @@ impl Hardware {
         self.pools().into_iter().map(|pool| after.target_after_adding(&before, pool)).collect()
     }
 
-    fn target_after_adding(&self, before: &Hardware, pool: Pool) -> pb::PoolTarget {
+    fn target_after_adding(&self, before: &Hardware, pool: DiskPool) -> pb::PoolTarget {
         let old = before.target(pool);
         let had = before.drives(pool);
         let allowed = default_losses(self.drives(pool));
@@ -111,9 +111,9 @@ impl Hardware {
     }
 
     /// Returns whether another drive is about the same size as the only drive in `before`.
-    fn has_twin_of(&self, before: &Hardware, pool: Pool) -> bool {
+    fn has_twin_of(&self, before: &Hardware, pool: DiskPool) -> bool {
         let Some(first) = before.disks.iter().find(|disk| pool.has(disk.storage_class)) else { return false };
-        let size = |drive: &[Disk]| u128::from(room(drive, pool, CAPACITY));
+        let size = |drive: &[DiskModel]| u128::from(drive_space(drive, pool, CAPACITY));
         let (own, others): (Vec<_>, Vec<_>) =
             self.domains().flat_map(drives).partition(|drive| drive[0].drive == first.drive);
         let own: u128 = own.into_iter().map(size).sum();
@@ -121,7 +121,7 @@ impl Hardware {
     }
 
     /// Returns how many bytes of large files the empty drives would hold with this target.
-    fn capacity(&self, pool: Pool, target: pb::PoolTarget) -> u64 {
+    fn capacity(&self, pool: DiskPool, target: pb::PoolTarget) -> u64 {
         let hardware = Hardware { targets: vec![target], ..self.clone() };
         hardware.data_bytes(pool, hardware.goal(pool), CAPACITY)
     }
@@ -135,13 +135,13 @@ impl Hardware {
     }
 
     /// Returns how many more bytes of large files fit now.
-    pub fn free_bytes(&self, pool: Pool) -> u64 {
+    pub fn free_bytes(&self, pool: DiskPool) -> u64 {
         self.data_bytes(pool, self.protection(pool, 0), AVAILABLE)
     }
 
     /// Estimates how many more bytes of large files will fit once all files are stored on the drives of
     /// `other` and meet its target.
-    pub fn free_bytes_with(&self, other: &Hardware, pool: Pool) -> u64 {
+    pub fn free_bytes_with(&self, other: &Hardware, pool: DiskPool) -> u64 {
         let empty =
             |hardware: &Hardware| hardware.data_bytes(pool, hardware.protection(pool, 0), WITHOUT_BLOCKS);
         let stored = empty(self).saturating_sub(self.free_bytes(pool));
@@ -194,13 +194,13 @@ mod tests {
         }
 
         fn goal(&self) -> (u32, bool) {
-            let goal = self.hardware().goal(Pool::Mixed);
+            let goal = self.hardware().goal(DiskPool::Mixed);
             (goal.parity, goal.survives_domain)
         }
     }
 
     #[test]
-    fn only_a_second_drive_of_about_the_same_size_costs_space() {
+    fn added_drive_raises_parity_only_as_similar_sized_second_drive() {
         for (gib, parity) in [(100, 0), (300, 1), (400, 1), (500, 1), (4000, 0)] {
             let mut cluster = Cluster::new(&[(0, 400)]);
             cluster.add(0, gib);
@@ -208,25 +208,25 @@ mod tests {
         }
         for (host, gib) in [(0, 100), (0, 400), (1, 4000)] {
             let mut cluster = Cluster::new(&[(0, 400); 3]);
-            let before = cluster.hardware().free_bytes(Pool::Mixed);
+            let before = cluster.hardware().free_bytes(DiskPool::Mixed);
             cluster.add(host, gib);
             assert_eq!(cluster.goal().0, 1);
-            assert!(cluster.hardware().free_bytes(Pool::Mixed) > before, "{gib} GiB");
+            assert!(cluster.hardware().free_bytes(DiskPool::Mixed) > before, "{gib} GiB");
         }
     }
 
     #[test]
-    fn a_third_host_is_survived_only_if_that_costs_no_space() {
+    fn third_host_enables_domain_tolerance_only_at_no_space_cost() {
         let mut cluster = Cluster::new(&[(0, 400), (0, 400), (0, 400), (1, 400), (1, 400), (1, 400)]);
         cluster.add(2, 40);
         assert_eq!(cluster.goal(), (2, false));
-        assert!(cluster.hardware().with_losses(None).goal(Pool::Mixed).survives_domain);
+        assert!(cluster.hardware().with_losses(None).goal(DiskPool::Mixed).survives_domain);
         cluster.add(2, 1200);
         assert_eq!(cluster.goal(), (2, true));
     }
 
     #[test]
-    fn a_drain_lowers_the_target_until_it_is_undone_or_the_drive_is_replaced() {
+    fn drain_lowers_target_until_undone_or_drive_is_replaced() {
         let mut cluster = Cluster::new(&[(0, 400); 4]);
         cluster.set_flags(0, flags::DECOMMISSIONED | flags::WRITTEN_OFF | flags::LOST);
         assert_eq!(cluster.goal().0, 2, "a write-off lowers nothing");

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use eggs_proto::access::Role;
-use eggs_proto::hardware::{Hardware, Pool};
+use eggs_proto::hardware::{DiskPool, Hardware};
 use eggs_proto::limits::GRACE;
 use eggs_proto::room::FullHosts;
 use eggs_proto::{BlockServiceId, ServiceError as _, ShardError, backups, balance, flags, mac, pb, spread};
@@ -119,7 +119,7 @@ impl Cluster {
     }
 
     /// The block services of a pool that take new blocks.
-    pub(crate) fn writable_in(&self, pool: Pool) -> impl Iterator<Item = &Candidate> {
+    pub(crate) fn writable_in(&self, pool: DiskPool) -> impl Iterator<Item = &Candidate> {
         self.writable.iter().filter(move |(class, _)| pool.has(**class)).flat_map(|(_, services)| services)
     }
 

@@ -1,7 +1,7 @@
 //! Asks the model of the hardware how a fitted span is stored now, and turns its answer into what placement
 //! needs (SH-32).
 
-use eggs_proto::hardware::{Fitted, Pool, Protection, Request, SLOW_SHARE, Shortage};
+use eggs_proto::hardware::{DiskPool, FaultTolerance, FitRequest, Fitted, SLOW_SHARE, Shortage};
 use eggs_proto::limits::{CLASS_CLOUD, PARITY_BLOCKS_MAX};
 use eggs_proto::policy::DEFAULT_SPAN_BYTES;
 use eggs_proto::text::count;
@@ -17,25 +17,28 @@ pub(crate) fn request(
     crc: u32,
     storage_class: u32,
     fitting: pb::Fitting,
-) -> Result<Request<'static>, pb::Error> {
+) -> Result<FitRequest<'static>, pb::Error> {
     let is_valid = fitting.fit() != pb::Fit::Exact && fitting.parity_min <= PARITY_BLOCKS_MAX;
     if !is_valid || storage_class == u32::from(CLASS_CLOUD) {
         return Err(ShardError::BadSpan.with("the limits of a fitted span"));
     }
-    Ok(Request { spares_slow: !crc.is_multiple_of(SLOW_SHARE), ..Request::new(size, storage_class, fitting) })
+    Ok(FitRequest {
+        spares_slow: !crc.is_multiple_of(SLOW_SHARE),
+        ..FitRequest::new(size, storage_class, fitting)
+    })
 }
 
-pub(crate) fn fit(cluster: &Cluster, request: &Request<'_>) -> Result<Fitted, pb::Error> {
+pub(crate) fn fit(cluster: &Cluster, request: &FitRequest<'_>) -> Result<Fitted, pb::Error> {
     let why = match cluster.hardware.fit(request) {
         Ok(fitted) => return Ok(fitted),
         Err(Shortage::Drives { needed, alive }) => {
             let drives = count(needed.into(), "drive that takes", "drives that take");
             format!("its redundancy needs {drives} blocks, and the cluster has {alive}")
         }
-        Err(Shortage::Room(Protection { parity, survives_domain })) => {
+        Err(Shortage::Room(FaultTolerance { parity, survives_domain })) => {
             let drives = count(u64::from(parity) + 1, "drive", "drives");
             let hosts = if survives_domain { " that do not fail together" } else { "" };
-            let longest = Request { size: DEFAULT_SPAN_BYTES, avoid: &[], ..*request };
+            let longest = FitRequest { size: DEFAULT_SPAN_BYTES, avoid: &[], ..*request };
             match cluster.hardware.fit(&longest) {
                 Ok(_) => format!("it needs {drives}{hosts}, and too many have failed to write it"),
                 Err(_) => placement::full(&format!("a file needs room on {drives}{hosts}")),
@@ -57,12 +60,12 @@ impl<'a> Wanted<'a> {
         if blocks.fit() == pb::Fit::Exact {
             return Wanted { ..*self };
         }
-        let pool = Pool::of(blocks.fit(), storage_class);
+        let pool = DiskPool::of(blocks.fit(), storage_class);
         let survives_domain =
             blocks.parity > 0 && cluster.hardware.protection(pool, blocks.parity).survives_domain;
         // A move to chosen disks has its own limit. It may be one of several steps.
         let per_domain = match self.only {
-            [] => Protection { parity: blocks.parity, survives_domain }.per_domain(),
+            [] => FaultTolerance { parity: blocks.parity, survives_domain }.per_domain(),
             _ => self.per_domain,
         };
         let in_class = Wanted { per_domain, is_fitted: true, ..*self };

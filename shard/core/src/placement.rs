@@ -18,7 +18,7 @@
 use std::collections::BTreeMap;
 
 use eggs_proto::ShardError;
-use eggs_proto::hardware::{Pool, SLOW_SHARE};
+use eggs_proto::hardware::{DiskPool, SLOW_SHARE};
 use eggs_proto::limits::{CLASS_CLOUD, DISK_RESERVE_SHARE};
 use eggs_proto::policy::class_name;
 
@@ -35,7 +35,7 @@ const BUSY_BLOCKS_MAX: usize = 3;
 
 /// What to place.
 pub(crate) struct Wanted<'a> {
-    pub pool: Pool,
+    pub pool: DiskPool,
     pub blocks: usize,
     pub block_size: u64,
     /// Services that hold blocks of the span already: not used, and their domains count as used.
@@ -57,7 +57,7 @@ impl Wanted<'_> {
     /// All blocks of an exact span.
     pub fn new(storage_class: u32, blocks: usize, block_size: u64) -> Wanted<'static> {
         Wanted {
-            pool: Pool::Class(storage_class),
+            pool: DiskPool::Class(storage_class),
             blocks,
             block_size,
             holding: &[],
@@ -71,7 +71,7 @@ impl Wanted<'_> {
     }
 
     pub fn is_object(&self) -> bool {
-        self.pool == Pool::Class(CLASS_CLOUD.into()) && self.blocks == 1 && self.holding.is_empty()
+        self.pool == DiskPool::Class(CLASS_CLOUD.into()) && self.blocks == 1 && self.holding.is_empty()
     }
 
     fn can_take(&self, service: &Candidate) -> bool {
@@ -110,7 +110,11 @@ pub(crate) fn choose(
 ) -> Option<Placement> {
     let usable = || cluster.writable_in(wanted.pool).filter(|service| wanted.can_take(service));
     let least_weight = usable().map(free_mib).max().unwrap_or(0) / EAGERNESS_MAX;
-    let dues = cluster.hardware.dues(wanted.pool, wanted.blocks + wanted.holding.len(), wanted.per_domain);
+    let dues = cluster.hardware.required_placements(
+        wanted.pool,
+        wanted.blocks + wanted.holding.len(),
+        wanted.per_domain,
+    );
     let mut domains: BTreeMap<Domain, Free> = BTreeMap::new();
     let mut busy_domains = BTreeMap::<Domain, usize>::new();
     for service in wanted.busy.iter().filter_map(|disk| cluster.services.get(disk)) {
@@ -162,8 +166,8 @@ pub(crate) fn shortage(cluster: &Cluster, wanted: &Wanted<'_>, layout: &str) -> 
     let services = cluster.writable_in(wanted.pool).collect::<Vec<_>>();
     let needed = wanted.blocks;
     let class = match wanted.pool {
-        Pool::Class(class) => class_name(class),
-        Pool::Mixed => "FLASH or HDD".to_owned(),
+        DiskPool::Class(class) => class_name(class),
+        DiskPool::Mixed => "FLASH or HDD".to_owned(),
     };
     let other = if wanted.holding.is_empty() { "" } else { "other " };
     let (disks, take) = if needed == 1 { ("disk", "that takes") } else { ("disks", "that take") };

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use eggs_machine::{ByRef, Table, TableError};
-use eggs_proto::hardware::{Pool, Request};
+use eggs_proto::hardware::{DiskPool, FitRequest};
 use eggs_proto::limits::{
     BATCH_OPS_MAX, BUSY_DISKS_MAX, LEVEL_NEEDS, LEVEL_PLACEHOLDERS, MESSAGE_BYTES_MAX, WRITE_PIECES_MAX,
 };
@@ -213,7 +213,7 @@ impl Preparation<'_> {
         let file = (local(self.shard, op.file)?, self.eden(op.file, op.cookie)?);
         let span = reserved::filled(file, contents, self.now)?.pending.unwrap_or_default();
         let blocks = span.blocks.unwrap_or_default();
-        reserved::check_disks(self.cluster, Pool::of(blocks.fit(), span.storage_class), &blocks.blocks)?;
+        reserved::check_disks(self.cluster, DiskPool::of(blocks.fit(), span.storage_class), &blocks.blocks)?;
         Ok(self.prove(&blocks, &proofs.unwrap_or_default(), &[], chosen)?)
     }
 
@@ -248,10 +248,10 @@ impl Preparation<'_> {
             if spills {
                 // A bucket is safer than less parity.
                 limits.parity_min =
-                    limits.parity_min.max(hardware.goal(Pool::of(limits.fit(), storage_class)).parity);
+                    limits.parity_min.max(hardware.goal(DiskPool::of(limits.fit(), storage_class)).parity);
             }
             let request = fitting::request(new.size, new.crc, storage_class, limits)?;
-            let mut request = Request { avoid: &avoid, keeps_reserve: spills, ..request };
+            let mut request = FitRequest { avoid: &avoid, keeps_reserve: spills, ..request };
             // Those disks have failed for an earlier span, and may be back.
             if attempt == Attempt::First && !avoid.is_empty() && !spills && hardware.fit(&request).is_err() {
                 request.avoid = &[];

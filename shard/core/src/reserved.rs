@@ -6,7 +6,7 @@
 //! the leader checks the disks again when the file is linked.
 
 use eggs_machine::Table;
-use eggs_proto::hardware::Pool;
+use eggs_proto::hardware::DiskPool;
 use eggs_proto::limits::{CLASS_CLOUD, DATA_BLOCKS_MAX, PARITY_BLOCKS_MAX, RESERVED_BLOCK_BYTES_MAX};
 use eggs_proto::policy::DEFAULT_MIRROR_BYTES;
 use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, Time, pb};
@@ -121,7 +121,7 @@ pub(crate) fn filled(
 }
 
 /// Refuses blocks on a disk that the leader would not choose any more: a drain may have found it empty since.
-pub(crate) fn check_disks(cluster: &Cluster, pool: Pool, blocks: &[pb::Block]) -> Result<(), pb::Error> {
+pub(crate) fn check_disks(cluster: &Cluster, pool: DiskPool, blocks: &[pb::Block]) -> Result<(), pb::Error> {
     let is_writable =
         |block: &pb::Block| cluster.writable_in(pool).any(|disk| disk.id.0 == block.block_service);
     if blocks.iter().all(is_writable) {

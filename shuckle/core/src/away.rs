@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use eggs_proto::doubt::Destruction;
+use eggs_proto::doubt::DestructiveWork;
 use eggs_proto::text::duration;
 use eggs_proto::{BlockServiceId, address, flags, pb};
 
@@ -74,7 +74,7 @@ pub fn outlook(map: &pb::ClusterMapReply, disks: &[&pb::BlockServiceInfo]) -> Op
     let why = outlooks().find_map(|outlook| match outlook.hold() {
         pb::RepairHold::None | pb::RepairHold::NothingToRebuild => None,
         pb::RepairHold::TooMany => Some("too many disks are down"),
-        pb::RepairHold::Manual if Destruction::GivingUp.waits(map) => {
+        pb::RepairHold::Manual if DestructiveWork::WriteOff.waits(map) => {
             Some("disks are waited for until `eggsctl gc run`")
         }
         pb::RepairHold::Manual => Some("automatic removal of disks is turned off"),

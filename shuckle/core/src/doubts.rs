@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use eggs_machine::{Table, TableError, Tx};
 use eggs_proto::clock::{GAP_MAX, LEAD_MAX, SETTLING, STEP_MAX};
-use eggs_proto::doubt::{self, Destruction};
+use eggs_proto::doubt::{self, DestructiveWork};
 use eggs_proto::limits::LEVEL_DRIVES;
 use eggs_proto::text::utc_minute;
 use eggs_proto::tiers::{REIGNS_MAX, is_bucket};
@@ -207,7 +207,7 @@ impl SharedMap {
     /// # Errors
     /// `Conflict`, with what was seen.
     pub fn check_purge(&self) -> Result<(), pb::Error> {
-        let Some(doubt) = Destruction::Purge.stopped_by(&self.whole) else { return Ok(()) };
+        let Some(doubt) = DestructiveWork::Purge.stopped_by(&self.whole) else { return Ok(()) };
         Err(conflict(format!(
             "nothing can be purged now, because {doubt}: `eggsctl status` says how to go on"
         )))

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use eggs_machine::{Table, TableError, Tx};
-use eggs_proto::hardware::{Hardware, Protection, Shortage, Storable, default_losses};
+use eggs_proto::hardware::{FaultTolerance, Hardware, Shortage, Storable, default_losses};
 use eggs_proto::limits::LEVEL_TARGETS;
 use eggs_proto::text::{count, size};
 use eggs_proto::tiers::is_bucket;
@@ -163,8 +163,8 @@ fn takes_blocks(map: &pb::ClusterMapReply) -> bool {
 /// The effect of a different number of losses on the files that have no `span` policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LossesEffect {
-    pub before: Protection,
-    pub after: Protection,
+    pub before: FaultTolerance,
+    pub after: FaultTolerance,
     /// The bytes of large files that fit now.
     pub free_bytes: u64,
     /// An estimate of the same once the janitor has added the parity.

@@ -5,9 +5,9 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use eggs_backup_core::files::{self, Name};
+use eggs_backup_core::files::{self, BackupFileName};
 use eggs_backup_core::run::RunReader;
-use eggs_backup_core::{BackupError, Listing, Place, PlaceError, lines, place};
+use eggs_backup_core::{BackupError, BackupStorage, PlaceError, PlaceListing, lines, place};
 use eggs_proto::{Message as _, pb};
 
 use crate::{Target, at_once};
@@ -30,7 +30,7 @@ struct Folder {
 }
 
 impl Folder {
-    fn add(&mut self, name: Name, body: &[u8]) {
+    fn add(&mut self, name: BackupFileName, body: &[u8]) {
         let name = name.to_string();
         let sealed = [b"EGGSBKUP\x01\0\0\0", body].concat();
         let hash = blake3::hash(&[name.as_bytes(), &[0], &sealed].concat());
@@ -38,7 +38,7 @@ impl Folder {
     }
 }
 
-impl Place for Folder {
+impl BackupStorage for Folder {
     async fn put(&self, name: &str, _: Bytes) -> Result<(), PlaceError> {
         panic!("a reader writes {name}")
     }
@@ -59,22 +59,23 @@ impl Place for Folder {
 
 fn check_manifest(input: &[u8]) -> bool {
     let text = String::from_utf8_lossy(input);
-    assert!(Name::parse(&text).is_none_or(|name| name.to_string() == text));
+    assert!(BackupFileName::parse(&text).is_none_or(|name| name.to_string() == text));
     let mut folder = Folder::default();
-    folder.files.insert(Name::Manifest(NUMBER).to_string(), Bytes::copy_from_slice(input));
+    folder.files.insert(BackupFileName::Manifest(NUMBER).to_string(), Bytes::copy_from_slice(input));
     assert!(matches!(at_once(place::read_manifest(&folder, NUMBER)), Err(BackupError::Damaged(_))));
 
-    let part = Name::Part { number: NUMBER, id: ID, index: 0 };
-    folder.add(Name::Manifest(NUMBER), input);
+    let part = BackupFileName::Part { number: NUMBER, id: ID, index: 0 };
+    folder.add(BackupFileName::Manifest(NUMBER), input);
     folder.add(part, b"");
     let Ok(manifest) = at_once(place::read_manifest(&folder, NUMBER)) else { return false };
     assert_eq!(pb::BackupManifest::decode_slice(&manifest.encode_to_vec()).unwrap(), manifest);
     assert_eq!(at_once(place::newest(&folder)).unwrap().is_some(), manifest.cut != 0);
 
-    let is_whole = |run: &pb::BackupRun| run.files == 0 || run.files == 1 && Name::of_part(run, 0) == part;
-    let lacking = at_once(Listing::read(&folder)).unwrap().lacks(&manifest);
+    let is_whole =
+        |run: &pb::BackupRun| run.files == 0 || run.files == 1 && BackupFileName::of_part(run, 0) == part;
+    let lacking = at_once(PlaceListing::read(&folder)).unwrap().first_missing_file(&manifest);
     assert_eq!(lacking.is_none(), files::runs(&manifest).all(is_whole));
-    assert!(lacking.is_none_or(|name| Name::parse(&name.to_string()) == Some(name)));
+    assert!(lacking.is_none_or(|name| BackupFileName::parse(&name.to_string()) == Some(name)));
     at_once(place::scrub(&folder, &manifest)).unwrap();
     assert!(files::runs(&manifest).all(|run| run.bytes <= files::bytes(&manifest)));
     assert!(!lines::competes(&manifest, &manifest));
@@ -117,7 +118,7 @@ fn read_run(bytes: &[u8], file_bytes: usize) -> (Vec<pb::BackupRecord>, bool) {
     let mut folder = Folder::default();
     let mut run = pb::BackupRun { number: NUMBER, id: ID, ..Default::default() };
     for body in bytes.chunks(file_bytes) {
-        folder.add(Name::of_part(&run, run.files), body);
+        folder.add(BackupFileName::of_part(&run, run.files), body);
         run.files += 1;
     }
     let mut reader = RunReader::new(&run);

@@ -30,7 +30,7 @@ mod times;
 
 /// Stands in for the neighbour of `leaf`, which only stores this type.
 mod page_files {
-    pub(crate) type Place = ();
+    pub(crate) type PageLocation = ();
 }
 
 use std::pin::pin;

@@ -4,31 +4,31 @@
 use std::collections::BTreeMap;
 
 use crate::Target;
-use crate::leaf::{Layout, Leaf, Rows};
+use crate::leaf::{Leaf, LeafLayout, PackedRows};
 
 /// The input is read as a page, and as rows that are not compressed.
 pub const PAGE: Target = Target { name: "page", check, seeds };
 
 fn check(input: &[u8]) -> bool {
-    let of_page = Rows::from_page(input).inspect(|rows| {
+    let of_page = PackedRows::from_page(input).inspect(|rows| {
         assert_eq!((rows.bytes().len() as u32).to_le_bytes(), input[..4], "the page states another length");
     });
-    let found = of_page.into_iter().chain(Rows::parse(input.to_vec())).collect::<Vec<_>>();
+    let found = of_page.into_iter().chain(PackedRows::parse(input.to_vec())).collect::<Vec<_>>();
     let is_valid = !found.is_empty();
     found.into_iter().for_each(check_rows);
     is_valid
 }
 
-fn check_rows(rows: Rows) {
-    let mut again = Rows::default();
+fn check_rows(rows: PackedRows) {
+    let mut again = PackedRows::default();
     rows.iter().for_each(|(key, value)| again.push(key, value));
     assert_eq!(again.bytes(), rows.bytes());
     assert_eq!(again.count(), rows.count());
-    assert_eq!(Rows::from_page(&rows.to_page()).unwrap().bytes(), rows.bytes());
+    assert_eq!(PackedRows::from_page(&rows.to_page()).unwrap().bytes(), rows.bytes());
 
     // A leaf is in order. It must behave like a map, also for keys that it lacks: the values serve as those.
     let mut model = rows.iter().collect::<BTreeMap<_, _>>();
-    let mut leaf = Leaf { layout: Layout::default(), rows: Rows::default() };
+    let mut leaf = Leaf { layout: LeafLayout::default(), rows: PackedRows::default() };
     model.iter().for_each(|(key, value)| leaf.rows.push(key, value));
     for (key, other) in rows.iter().take(4) {
         for wanted in [key, other] {
@@ -42,7 +42,7 @@ fn check_rows(rows: Rows) {
 }
 
 fn seeds() -> Vec<Vec<u8>> {
-    let mut rows = Rows::default();
+    let mut rows = PackedRows::default();
     rows.push(b"", b"empty key");
     rows.push(b"a", b"");
     rows.push(b"ab", &[7; 300]);

@@ -15,8 +15,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use eggs_consensus_core::memory::{MemoryLog, MemorySnapshots, MemoryState};
 use eggs_consensus_core::{
-    Answer, Grant, GroupId, Job, Membership, Now, PeerBatch, Proposal, ProposalId, ProposeError, ReadTicket,
-    Replicas, Role, Ticks, Turn, Wanted,
+    Answer, ApplyJob, Grant, GroupId, Membership, Now, PeerBatch, Proposal, ProposalId, ProposeError,
+    ReadTicket, Replicas, Role, Ticks, Turn, Wanted,
 };
 use eggs_machine::{Machine, MemoryTable, group};
 use eggs_proto::limits::LEVEL;
@@ -47,7 +47,7 @@ pub(crate) struct Store<M: Machine> {
     earlier: Option<MemoryState>,
     /// Whether this run of the host checks rows and applies long runs beside its turns.
     has_workers: bool,
-    jobs: Vec<Job<M, MemoryTable>>,
+    jobs: Vec<ApplyJob<M, MemoryTable>>,
     pub clock: HybridClock,
     waiting: BTreeMap<ProposalId, Waiter>,
     log_readers: BTreeMap<ReadTicket, Waiter>,

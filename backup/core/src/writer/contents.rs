@@ -5,14 +5,14 @@ use std::time::Duration;
 use eggs_proto::limits::CLOCK_AHEAD_MAX;
 use eggs_proto::{ShardId, Time};
 
-use super::Writer;
-use crate::place::Place;
+use super::BackupWriter;
+use crate::place::BackupStorage;
 
 /// Maximum time by which a file's timestamp may lag behind an instant that other hosts have already passed,
 /// if a new leader with a slow clock publishes the file.
 const LATE_MAX: Duration = CLOCK_AHEAD_MAX.saturating_mul(2);
 
-impl<P: Place> Writer<P> {
+impl<P: BackupStorage> BackupWriter<P> {
     /// Returns the instant up to which the bucket has the contents of all files. The result is [`Time::ZERO`]
     /// until the first copy is complete, including after the writer has started from scratch.
     pub fn complete_at(&self) -> Time {

@@ -11,12 +11,12 @@ use bytes::Bytes;
 use eggs_proto::limits::CLOCK_AHEAD_MAX;
 use eggs_proto::{GroupId, Message as _, Time, pb};
 
-use super::Writer;
+use super::BackupWriter;
 use super::follow::oldest_needed;
 use crate::error::BackupError;
-use crate::files::Name;
-use crate::place::{Place, write_file};
-use crate::source::Source;
+use crate::files::BackupFileName;
+use crate::place::{BackupStorage, write_file};
+use crate::source::BackupSource;
 
 /// Maximum number of attempts to make a cut or to read the registry. A cut is retried if a gap appears in a
 /// log, and the registry is read again if it changes between two pages.
@@ -29,7 +29,7 @@ const PASS_PAUSE: Duration = Duration::from_millis(50);
 
 /// Options for one backup round.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Round {
+pub struct BackupRoundOptions {
     /// The round ensures that the place has a cut at or after this instant, even if nothing has changed.
     pub not_before: Time,
     /// The instant as of which a bucket has the contents of all files, to be recorded in the
@@ -39,20 +39,24 @@ pub struct Round {
     pub is_held: bool,
 }
 
-impl<P: Place> Writer<P> {
+impl<P: BackupStorage> BackupWriter<P> {
     /// Backs up everything that was acknowledged before the call, and returns the instant of the cut. Writes
     /// nothing if the place is already up to date.
     ///
     /// # Errors
     /// Fails if the cluster or the place does not respond, or if another janitor has written to the place.
-    pub async fn cut(&mut self, source: &impl Source, round: Round) -> Result<Time, BackupError> {
+    pub async fn cut(
+        &mut self,
+        source: &impl BackupSource,
+        round: BackupRoundOptions,
+    ) -> Result<Time, BackupError> {
         let cut = self.read_until_closed(source, round.not_before).await?;
         // Read the registry last, so that it contains every disk and area that the shards reference.
         self.read_registry(source).await?;
         let is_enough = |newest: &pb::BackupManifest| {
             newest.cut >= round.not_before.0 && newest.complete_at >= round.complete_at.0
         };
-        if self.has_news() || !self.newest().is_some_and(is_enough) {
+        if self.has_new_changes() || !self.newest().is_some_and(is_enough) {
             self.write_manifest(source, cut, round.complete_at).await?;
         }
         self.tidy(source, round.is_held).await?;
@@ -65,7 +69,7 @@ impl<P: Place> Writer<P> {
     /// Fails if the cluster or the place does not respond.
     pub async fn read_until_closed(
         &mut self,
-        source: &impl Source,
+        source: &impl BackupSource,
         not_before: Time,
     ) -> Result<Time, BackupError> {
         for _ in 0..TRIES_MAX {
@@ -85,7 +89,7 @@ impl<P: Place> Writer<P> {
 
     /// Reads the groups until no entry before `cut` can be missing. Returns false if a log has a gap, because
     /// the snapshot that fills the gap may be later than the cut.
-    async fn close(&mut self, source: &impl Source, cut: Time) -> Result<bool, BackupError> {
+    async fn close(&mut self, source: &impl BackupSource, cut: Time) -> Result<bool, BackupError> {
         for passes in 0..PASSES_MAX {
             if passes >= PASSES_WITHOUT_PAUSE {
                 source.pause(PASS_PAUSE).await;
@@ -101,7 +105,7 @@ impl<P: Place> Writer<P> {
         Err(BackupError::Source("some groups do not commit their entries".to_owned()))
     }
 
-    async fn read_registry(&mut self, source: &impl Source) -> Result<(), BackupError> {
+    async fn read_registry(&mut self, source: &impl BackupSource) -> Result<(), BackupError> {
         for _ in 0..TRIES_MAX {
             let known_digest = self.draft.registry_digest.clone();
             let op = pb::ReadRegistry { known_digest, after: Bytes::new() };
@@ -129,7 +133,7 @@ impl<P: Place> Writer<P> {
     /// changed in the meantime.
     async fn write_registry(
         &self,
-        source: &impl Source,
+        source: &impl BackupSource,
         mut page: pb::RegistryRows,
     ) -> Result<Option<pb::BackupRun>, BackupError> {
         let mut run = self.begin_run(source);
@@ -151,7 +155,7 @@ impl<P: Place> Writer<P> {
     /// Writes the remaining log entries, and then the manifest (BK-3).
     async fn write_manifest(
         &mut self,
-        source: &impl Source,
+        source: &impl BackupSource,
         cut: Time,
         complete_at: Time,
     ) -> Result<(), BackupError> {
@@ -180,7 +184,7 @@ impl<P: Place> Writer<P> {
             continued.log.clone_from(&manifest.log);
         }
         let number = manifest.number;
-        write_file(&self.place, Name::Manifest(number), &manifest.encode_to_vec()).await?;
+        write_file(&self.place, BackupFileName::Manifest(number), &manifest.encode_to_vec()).await?;
         self.manifests.insert(number, manifest);
         self.begin_draft(continued, number + 1, source);
         self.log = self.begin_run(source).with_tail(tail.unwrap_or_default());

@@ -7,11 +7,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use eggs_proto::{GroupId, Message as _, Time, pb};
 
-use super::{Sizes, Writer};
+use super::{BackupSizeLimits, BackupWriter};
 use crate::error::BackupError;
 use crate::lines::{cursors, has_diverged};
-use crate::place::Place;
-use crate::source::Source;
+use crate::place::BackupStorage;
+use crate::source::BackupSource;
 
 /// Number of snapshot bytes after which the logs are read again, so that the stores continue to retain the
 /// unread entries.
@@ -27,7 +27,7 @@ const SNAPSHOT_WAIT: Duration = Duration::from_millis(200);
 
 /// The reason why a group needs a new base snapshot.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Renewal {
+pub(super) enum BaseRenewal {
     /// The group's log does not continue from the last entry stored in the place.
     Gap,
     /// The stored log is too long or too old, so old runs should be dropped. The entries after `index_min`
@@ -37,20 +37,20 @@ pub(super) enum Renewal {
 
 /// Results of one pass over the groups' logs.
 #[derive(Debug, Default)]
-pub(super) struct Pass {
+pub(super) struct LogPassResult {
     pub has_gaps: bool,
     /// Whether the pass read an entry that may be before the cut, or found that such an entry may still be in
     /// flight.
     pub is_open: bool,
 }
 
-impl<P: Place> Writer<P> {
+impl<P: BackupStorage> BackupWriter<P> {
     /// Reads all entries that the groups have committed. Full files are written to the place immediately, but
     /// become part of a backup only with the next cut.
     ///
     /// # Errors
     /// Fails if the cluster or the place does not respond.
-    pub async fn follow(&mut self, source: &impl Source) -> Result<(), BackupError> {
+    pub async fn follow(&mut self, source: &impl BackupSource) -> Result<(), BackupError> {
         self.plan_renewals(source.now());
         let mut waits = 0;
         while waits < SNAPSHOT_WAITS_MAX {
@@ -70,11 +70,11 @@ impl<P: Place> Writer<P> {
     /// Reads each group in `left` up to its last applied entry, usually with one request per leader.
     pub(super) async fn pass(
         &mut self,
-        source: &impl Source,
+        source: &impl BackupSource,
         mut left: BTreeSet<GroupId>,
         cut: Time,
-    ) -> Result<Pass, BackupError> {
-        let mut pass = Pass::default();
+    ) -> Result<LogPassResult, BackupError> {
+        let mut pass = LogPassResult::default();
         while let Some(&first) = left.first() {
             let op = pb::ReadLog {
                 groups: cursors(left.iter().filter_map(|group| self.groups.get(group))),
@@ -83,8 +83,9 @@ impl<P: Place> Writer<P> {
                 reader: self.plan.place.0,
             };
             let reply = source.read_log(first, op).await.map_err(BackupError::Source)?;
-            let goes_on = |part: &pb::LogPart| part.is_gap || part.end.is_some() || !part.entries.is_empty();
-            if !reply.parts.iter().any(|part| part.group == u32::from(first.0) && goes_on(part)) {
+            let makes_progress =
+                |part: &pb::LogPart| part.is_gap || part.end.is_some() || !part.entries.is_empty();
+            if !reply.parts.iter().any(|part| part.group == u32::from(first.0) && makes_progress(part)) {
                 return Err(BackupError::Source(format!("the leader of {first} has sent nothing of it")));
             }
             for part in reply.parts {
@@ -107,7 +108,7 @@ impl<P: Place> Writer<P> {
         part: pb::LogPart,
         cut: Time,
         now: Time,
-        pass: &mut Pass,
+        pass: &mut LogPassResult,
     ) -> Result<(), BackupError> {
         let Some(stored) = self.groups.get_mut(&group) else { return Ok(()) };
         if has_diverged(stored, &part) {
@@ -117,7 +118,7 @@ impl<P: Place> Writer<P> {
             |end: &pb::LogEnd| part.entries.is_empty() && !stored.hash.is_empty() && end.hash != stored.hash;
         if part.is_gap || part.end.as_ref().is_some_and(is_other_state) {
             pass.has_gaps = true;
-            self.renewals.insert(group, Renewal::Gap);
+            self.renewals.insert(group, BaseRenewal::Gap);
             return Ok(());
         }
         if !part.entries.is_empty() {
@@ -166,12 +167,12 @@ impl<P: Place> Writer<P> {
             }
             bytes += base_bytes(stored);
             self.renewals
-                .insert(group, Renewal::LongLog { index_min: stored.index, log_from: self.draft.number });
+                .insert(group, BaseRenewal::LongLog { index_min: stored.index, log_from: self.draft.number });
         }
     }
 
     /// Fetches the scheduled base snapshots. Returns whether a store is still taking a snapshot.
-    async fn renew(&mut self, source: &impl Source) -> Result<bool, BackupError> {
+    async fn renew(&mut self, source: &impl BackupSource) -> Result<bool, BackupError> {
         let mut is_waiting = false;
         let mut bytes = 0;
         for (group, renewal) in self.renewals.clone() {
@@ -179,8 +180,8 @@ impl<P: Place> Writer<P> {
                 break;
             }
             let index_min = match renewal {
-                Renewal::Gap => 1,
-                Renewal::LongLog { index_min, .. } => index_min,
+                BaseRenewal::Gap => 1,
+                BaseRenewal::LongLog { index_min, .. } => index_min,
             };
             let Some(base) = self.fetch_base(source, group, index_min).await? else {
                 is_waiting = true;
@@ -189,7 +190,7 @@ impl<P: Place> Writer<P> {
             bytes += base.run.bytes;
             self.renewals.remove(&group);
             if let Some(stored) = self.groups.get_mut(&group) {
-                base.replace_that_of(stored, renewal);
+                base.install(stored, renewal);
                 stored.logged_since = source.now().0;
             }
         }
@@ -200,10 +201,10 @@ impl<P: Place> Writer<P> {
     /// store has no such snapshot yet, or replaced the snapshot while it was being read.
     async fn fetch_base(
         &self,
-        source: &impl Source,
+        source: &impl BackupSource,
         group: GroupId,
         index_min: u64,
-    ) -> Result<Option<Base>, BackupError> {
+    ) -> Result<Option<BaseSnapshot>, BackupError> {
         let mut run = self.begin_run(source);
         let mut position = Bytes::new();
         // The first part of a row that is too long for one reply.
@@ -225,7 +226,7 @@ impl<P: Place> Writer<P> {
             run.push(&self.place, &record).await?;
             if part.next.is_empty() {
                 let run = run.finish(&self.place).await?;
-                return Ok(Some(Base { run, index: part.index, term: part.term }));
+                return Ok(Some(BaseSnapshot { run, index: part.index, term: part.term }));
             }
             position = part.next;
         }
@@ -233,18 +234,18 @@ impl<P: Place> Writer<P> {
 }
 
 /// A group's base snapshot that has been written to the place.
-struct Base {
+struct BaseSnapshot {
     run: pb::BackupRun,
     index: u64,
     term: u64,
 }
 
-impl Base {
-    fn replace_that_of(self, stored: &mut pb::BackupGroup, renewal: Renewal) {
+impl BaseSnapshot {
+    fn install(self, stored: &mut pb::BackupGroup, renewal: BaseRenewal) {
         stored.base = Some(self.run);
         stored.base_index = self.index;
         match renewal {
-            Renewal::LongLog { log_from, .. } if self.index < stored.index => stored.log_from = log_from,
+            BaseRenewal::LongLog { log_from, .. } if self.index < stored.index => stored.log_from = log_from,
             _ => {
                 stored.generation += 1;
                 stored.log_from = 0;
@@ -256,7 +257,7 @@ impl Base {
     }
 }
 
-pub(super) fn is_old(group: &pb::BackupGroup, now: Time, sizes: Sizes) -> bool {
+pub(super) fn is_old(group: &pb::BackupGroup, now: Time, sizes: BackupSizeLimits) -> bool {
     group.log_from != 0 && now.since(Time(group.logged_since)) >= sizes.log_age_max
 }
 
@@ -273,7 +274,11 @@ pub(super) fn oldest_needed<'a>(groups: impl IntoIterator<Item = &'a pb::BackupG
 /// Returns whether the log is long enough to warrant new base snapshots. Runs that the next manifest will
 /// drop are not counted, because a bucket's writer reads the logs many times between manifests, and would
 /// otherwise fetch bases each time.
-fn is_long(log: &[pb::BackupRun], groups: &BTreeMap<GroupId, pb::BackupGroup>, sizes: Sizes) -> bool {
+fn is_long(
+    log: &[pb::BackupRun],
+    groups: &BTreeMap<GroupId, pb::BackupGroup>,
+    sizes: BackupSizeLimits,
+) -> bool {
     let oldest_needed = oldest_needed(groups.values());
     let needed = || log.iter().filter(|run| run.number >= oldest_needed);
     let bytes: u64 = needed().map(|run| run.bytes).sum();
@@ -292,10 +297,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_runs_that_a_group_needs_make_the_log_long() {
+    fn log_length_counts_only_runs_that_a_group_needs() {
         let log = [1, 2, 3].map(|number| pb::BackupRun { number, id: 0, files: 1, bytes: 100 });
-        let by_bytes = Sizes { log_bytes_min: 150, ..Sizes::default() };
-        let by_runs = Sizes { runs_max: 1, ..Sizes::default() };
+        let by_bytes = BackupSizeLimits { log_bytes_min: 150, ..BackupSizeLimits::default() };
+        let by_runs = BackupSizeLimits { runs_max: 1, ..BackupSizeLimits::default() };
         for (log_from, expected) in [([2, 4], true), ([3, 4], false), ([0, 4], false), ([0, 0], false)] {
             let stored = log_from.map(|log_from| pb::BackupGroup { log_from, ..Default::default() });
             let groups = [GroupId(0), GroupId(1)].into_iter().zip(stored).collect::<BTreeMap<_, _>>();

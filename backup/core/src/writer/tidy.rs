@@ -7,32 +7,32 @@ use std::collections::BTreeSet;
 
 use eggs_proto::Time;
 
-use super::Writer;
+use super::BackupWriter;
 use crate::error::BackupError;
-use crate::files::{self, Name};
-use crate::keep::Keep;
-use crate::place::{Listing, Place, delete};
-use crate::source::Source;
+use crate::files::{self, BackupFileName};
+use crate::keep::CutRetention;
+use crate::place::{BackupStorage, PlaceListing, delete};
+use crate::source::BackupSource;
 
-impl<P: Place> Writer<P> {
+impl<P: BackupStorage> BackupWriter<P> {
     /// Checks that this writer's newest manifest is still the newest in the place, and that none of its files
     /// is missing.
     ///
     /// # Errors
     /// Fails if the place does not respond or has lost files, or if another janitor has written to it.
-    pub async fn check(&self) -> Result<Listing, BackupError> {
-        let listing = Listing::read(&self.place).await?;
+    pub async fn check(&self) -> Result<PlaceListing, BackupError> {
+        let listing = PlaceListing::read(&self.place).await?;
         let last = self.draft.number - 1;
         let listed = listing.manifests().last().copied().unwrap_or(0);
         if listed > last {
             return Err(BackupError::Overtaken);
         }
         if listed < last {
-            return Err(BackupError::Damaged(format!("{} is missing", Name::Manifest(last))));
+            return Err(BackupError::Damaged(format!("{} is missing", BackupFileName::Manifest(last))));
         }
         // A draft that was started from scratch does not depend on the previous manifest's files.
         let continued = self.manifests.get(&last).filter(|_| self.draft.cut != 0);
-        if let Some(name) = continued.and_then(|manifest| listing.lacks(manifest)) {
+        if let Some(name) = continued.and_then(|manifest| listing.first_missing_file(manifest)) {
             return Err(BackupError::Damaged(format!("{name} is missing")));
         }
         Ok(listing)
@@ -43,38 +43,38 @@ impl<P: Place> Writer<P> {
     ///
     /// # Errors
     /// Fails in the same cases as [`BackupWriter::check`].
-    pub async fn tidy(&mut self, source: &impl Source, is_held: bool) -> Result<(), BackupError> {
+    pub async fn tidy(&mut self, source: &impl BackupSource, is_held: bool) -> Result<(), BackupError> {
         let listing = self.check().await?;
         let last = self.draft.number - 1;
         if is_held {
             return Ok(());
         }
-        let staying = self.staying(source);
-        let kept = self.manifests.values().filter(|manifest| staying.contains(&manifest.number));
+        let retained = self.retained(source);
+        let kept = self.manifests.values().filter(|manifest| retained.contains(&manifest.number));
         let needed: BTreeSet<(u64, u64)> =
             kept.flat_map(files::runs).map(|run| (run.number, run.id)).collect();
-        let is_needed = |name: &Name| match *name {
-            Name::Manifest(number) => staying.contains(&number),
-            Name::Part { number, id, .. } => number > last || needed.contains(&(number, id)),
+        let is_needed = |name: &BackupFileName| match *name {
+            BackupFileName::Manifest(number) => retained.contains(&number),
+            BackupFileName::Part { number, id, .. } => number > last || needed.contains(&(number, id)),
         };
         let unneeded = listing.names().filter(|name| !is_needed(name)).collect();
         delete(&self.place, unneeded).await?;
-        self.manifests.retain(|number, _| staying.contains(number));
+        self.manifests.retain(|number, _| retained.contains(number));
         Ok(())
     }
 
     /// Returns the numbers of the manifests that the place must currently keep.
-    pub(super) fn staying(&self, source: &impl Source) -> BTreeSet<u64> {
+    pub(super) fn retained(&self, source: &impl BackupSource) -> BTreeSet<u64> {
         let cuts =
             self.manifests.values().map(|manifest| (manifest.number, Time(manifest.cut))).collect::<Vec<_>>();
-        let mut staying = self.plan.keep.staying(&cuts, source.now());
+        let mut retained = self.plan.keep.retained(&cuts, source.now());
         // Keep the last manifest even if it is damaged, because the next manifest's number is derived from
         // it.
-        staying.insert(self.draft.number - 1);
+        retained.insert(self.draft.number - 1);
         let review = source.review();
-        let keeps_all = review.kept_until.is_some() && self.plan.keep != Keep::Newest;
+        let keeps_all = review.kept_until.is_some() && self.plan.keep != CutRetention::Newest;
         let kept = self.manifests.values().filter(|manifest| keeps_all || review.keeps(manifest));
-        staying.extend(kept.map(|manifest| manifest.number));
-        staying
+        retained.extend(kept.map(|manifest| manifest.number));
+        retained
     }
 }

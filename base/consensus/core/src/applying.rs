@@ -10,7 +10,7 @@ use eggs_machine::Machine;
 use eggs_proto::StoreId;
 use raft::eraftpb::Entry;
 
-use crate::jobs::{self, Crew, FinishedJob, Job, changes_members};
+use crate::jobs::{self, ApplyJob, ApplyPool, FinishedJob, changes_members};
 use crate::replica::Replica;
 use crate::replicas::{Answer, GroupError, Replicas};
 use crate::storage::{GroupCommit, GroupId, LogStore, SnapshotStore, StateStore, StorageError};
@@ -35,14 +35,14 @@ const OPEN_TICKS: u64 = 3;
 pub(crate) struct Jobs<M: Machine, T> {
     /// Maximum size of a run that is applied within a turn. If `None`, all runs are applied within the turn.
     short_bytes: Option<u64>,
-    crew: Option<Crew<M, T>>,
+    pool: Option<ApplyPool<M, T>>,
     /// The short runs that the current turn has collected for the thread pool. `None` if the turn applies
     /// them itself.
-    crowd: Option<Vec<Job<M, T>>>,
+    parallel_runs: Option<Vec<ApplyJob<M, T>>>,
     /// Bytes that this turn has applied, per thread.
     turn_bytes: u64,
     last_number: u64,
-    new: Vec<Job<M, T>>,
+    new: Vec<ApplyJob<M, T>>,
     finished: Vec<FinishedJob<M::Effect>>,
     /// Groups that have committed entries to apply.
     behind: BTreeSet<GroupId>,
@@ -52,8 +52,8 @@ impl<M: Machine, T> Default for Jobs<M, T> {
     fn default() -> Self {
         Jobs {
             short_bytes: None,
-            crew: None,
-            crowd: None,
+            pool: None,
+            parallel_runs: None,
             turn_bytes: 0,
             last_number: 0,
             new: Vec::new(),
@@ -81,26 +81,29 @@ impl<M: Machine, T> Jobs<M, T> {
         self.short_bytes.is_some_and(is_long)
     }
 
-    fn gather_if_crowded(&mut self, committed: &BTreeMap<GroupId, Vec<Entry>>) {
+    fn choose_parallel_or_inline(&mut self, committed: &BTreeMap<GroupId, Vec<Entry>>) {
         let entries: usize = committed.values().map(Vec::len).sum();
-        let is_crowd = |crew: &Crew<M, T>| committed.len() > 1 && entries >= crew.entries_min;
-        self.crowd = self.crew.as_ref().is_some_and(is_crowd).then(Vec::new);
+        let is_worth_parallel = |pool: &ApplyPool<M, T>| committed.len() > 1 && entries >= pool.entries_min;
+        self.parallel_runs = self.pool.as_ref().is_some_and(is_worth_parallel).then(Vec::new);
     }
 
-    fn add(&mut self, job: Job<M, T>) {
+    fn add(&mut self, job: ApplyJob<M, T>) {
         let bytes = bytes(&job.entries);
         let is_long = self.is_long(bytes);
-        match self.crowd.as_mut().zip(self.crew.as_ref()).filter(|_| !is_long) {
-            Some((crowd, crew)) => {
-                self.turn_bytes += bytes / crew.threads;
-                crowd.push(job);
+        match self.parallel_runs.as_mut().zip(self.pool.as_ref()).filter(|_| !is_long) {
+            Some((parallel_runs, pool)) => {
+                self.turn_bytes += bytes / pool.threads;
+                parallel_runs.push(job);
             }
             None => self.new.push(job),
         }
     }
 
-    fn run_crowd(&mut self) -> Vec<FinishedJob<M::Effect>> {
-        self.crowd.take().zip(self.crew.as_ref()).map_or_else(Vec::new, |(crowd, crew)| (crew.run)(crowd))
+    fn run_parallel(&mut self) -> Vec<FinishedJob<M::Effect>> {
+        self.parallel_runs
+            .take()
+            .zip(self.pool.as_ref())
+            .map_or_else(Vec::new, |(parallel_runs, pool)| (pool.run)(parallel_runs))
     }
 }
 
@@ -113,12 +116,12 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
 
     /// Enables parallel application: from now on, a turn with many entries runs its short runs on the given
     /// thread pool.
-    pub fn use_crew(&mut self, crew: Crew<M, S::Table>) {
-        self.jobs.crew = Some(crew);
+    pub fn use_thread_pool(&mut self, pool: ApplyPool<M, S::Table>) {
+        self.jobs.pool = Some(pool);
     }
 
     /// Returns the jobs created since the last call. They may run on any thread, and in any order.
-    pub fn take_jobs(&mut self) -> Vec<Job<M, S::Table>> {
+    pub fn take_jobs(&mut self) -> Vec<ApplyJob<M, S::Table>> {
         std::mem::take(&mut self.jobs.new)
     }
 
@@ -207,7 +210,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
     ) -> Result<Vec<Answer<M::Effect>>, GroupError> {
         let mut answers = Vec::new();
         self.take_results(finished, &mut answers)?;
-        self.jobs.gather_if_crowded(&committed);
+        self.jobs.choose_parallel_or_inline(&committed);
         let mut changed = Vec::new();
         for (id, entries) in committed {
             let members = |all: &Self| all.replicas.get(&id).map(|replica| replica.membership().index);
@@ -218,7 +221,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
                 changed.push(id);
             }
         }
-        let finished = self.jobs.run_crowd();
+        let finished = self.jobs.run_parallel();
         self.take_results(finished, &mut answers)?;
         self.changed(&changed)?;
         Ok(answers)
@@ -267,14 +270,14 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
             let applied = &replica.applied;
             let commit: GroupCommit = if changes_members(first) {
                 replica.change_members(first)?
-            } else if (self.jobs.crowd.is_some() || self.jobs.is_long(bytes(rest)))
+            } else if (self.jobs.parallel_runs.is_some() || self.jobs.is_long(bytes(rest)))
                 && let Some(machine) = (self.machine_of)(id)
             {
                 self.jobs.last_number += 1;
                 let number = self.jobs.last_number;
                 let table = self.state.table(id).clone();
                 let entries = rest.to_vec();
-                self.jobs.add(Job { group: id, number, machine, table, hash: applied.hash, entries });
+                self.jobs.add(ApplyJob { group: id, number, machine, table, hash: applied.hash, entries });
                 replica.job = Some(number);
                 return Ok(());
             } else {

@@ -26,7 +26,7 @@ const HELD_BYTES_MAX: u64 = 1 << 30;
 
 /// The earliest cursor position from which a log can be read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Start {
+pub(crate) struct ReadableLogStart {
     /// The index of the earliest cursor, or 0 if the log has every entry since the group was founded.
     pub(crate) index: u64,
     /// The term at `index`, or `None` if the log still contains that entry.
@@ -35,23 +35,23 @@ pub(crate) struct Start {
 
 /// The entries of a group that its snapshot covers but that the store still has.
 #[derive(Debug, Clone, Copy)]
-struct Held {
-    start: Start,
+struct HeldEntries {
+    start: ReadableLogStart,
     /// Estimated size of the held entries.
     bytes: u64,
 }
 
 #[derive(Debug, Default)]
-struct Reader {
-    asked_at: Duration,
+struct HeldLogReader {
+    last_request_at: Duration,
     /// For each group, the index of the last entry that the reader has.
     cursors: BTreeMap<GroupId, u64>,
 }
 
 #[derive(Debug)]
 pub(crate) struct HeldLogs {
-    readers: BTreeMap<u64, Reader>,
-    groups: BTreeMap<GroupId, Held>,
+    readers: BTreeMap<u64, HeldLogReader>,
+    groups: BTreeMap<GroupId, HeldEntries>,
     bytes_max: u64,
     /// Whether something has changed that may allow or require removing held entries.
     has_changed: bool,
@@ -73,30 +73,34 @@ impl Default for HeldLogs {
 impl HeldLogs {
     /// Records a request from a reader, and returns its cursors. Returns `None` for reader 0, which is not
     /// tracked.
-    pub(crate) fn asked(&mut self, reader: u64, now: Duration) -> Option<&mut BTreeMap<GroupId, u64>> {
+    pub(crate) fn record_request(
+        &mut self,
+        reader: u64,
+        now: Duration,
+    ) -> Option<&mut BTreeMap<GroupId, u64>> {
         if reader == 0 {
             return None;
         }
         if self.readers.len() >= READERS_MAX && !self.readers.contains_key(&reader) {
-            let (&oldest, _) = self.readers.iter().min_by_key(|(_, reader)| reader.asked_at)?;
+            let (&oldest, _) = self.readers.iter().min_by_key(|(_, reader)| reader.last_request_at)?;
             self.readers.remove(&oldest);
         }
         self.has_changed = true;
         let reader = self.readers.entry(reader).or_default();
-        reader.asked_at = now;
+        reader.last_request_at = now;
         Some(&mut reader.cursors)
     }
 
     /// Returns the earliest reader cursor for the group that is not before `start`.
-    pub(crate) fn first_cursor(&self, id: GroupId, start: Start) -> Option<u64> {
+    pub(crate) fn first_cursor(&self, id: GroupId, start: ReadableLogStart) -> Option<u64> {
         let cursors = self.readers.values().filter_map(|reader| reader.cursors.get(&id).copied());
         cursors.filter(|&index| index >= start.index).min()
     }
 
     /// Records that a new snapshot covers another `bytes` of the group's log, which the store has from
     /// `start` onwards.
-    pub(crate) fn hold(&mut self, id: GroupId, start: Start, bytes: u64) {
-        self.groups.entry(id).or_insert(Held { start, bytes: 0 }).bytes += bytes;
+    pub(crate) fn hold(&mut self, id: GroupId, start: ReadableLogStart, bytes: u64) {
+        self.groups.entry(id).or_insert(HeldEntries { start, bytes: 0 }).bytes += bytes;
         self.has_changed = true;
     }
 
@@ -141,8 +145,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
     /// Returns when the next reader expires, at which time an idle store should call
     /// [`Replicas::hold_at_most`].
     pub fn held_until(&self) -> Option<Duration> {
-        let oldest = self.held.readers.values().map(|reader| reader.asked_at).min();
-        oldest.filter(|_| !self.held.groups.is_empty()).map(|asked_at| asked_at + READER_TIME)
+        let oldest = self.held.readers.values().map(|reader| reader.last_request_at).min();
+        oldest.filter(|_| !self.held.groups.is_empty()).map(|last_request_at| last_request_at + READER_TIME)
     }
 
     /// Returns how many times held entries have been removed. Each removal leaves disk space to reclaim.
@@ -152,20 +156,20 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
 
     /// Returns the earliest position from which the group's log can be read, or `None` if the group has no
     /// replica on this store.
-    pub(crate) fn log_start(&self, id: GroupId) -> Option<Start> {
+    pub(crate) fn log_start(&self, id: GroupId) -> Option<ReadableLogStart> {
         if let Some(held) = self.held.groups.get(&id) {
             return Some(held.start);
         }
         let replica = self.replicas.get(&id)?;
         let before = replica.node.store().before_with_term();
         let (index, term) = if replica.snapshot.is_none() && before == FOUNDED { (0, 0) } else { before };
-        Some(Start { index, term: Some(term) })
+        Some(ReadableLogStart { index, term: Some(term) })
     }
 
     /// Removes the held entries that no reader needs, and those beyond the limit.
     pub(crate) fn release_logs(&mut self, now: Duration) {
         let readers = self.held.readers.len();
-        self.held.readers.retain(|_, reader| now < reader.asked_at + READER_TIME);
+        self.held.readers.retain(|_, reader| now < reader.last_request_at + READER_TIME);
         if !std::mem::take(&mut self.held.has_changed) && self.held.readers.len() == readers {
             return;
         }
@@ -190,7 +194,9 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
             }
             Some(cursor) => {
                 let bytes = held.bytes / (covered - held.start.index) * (covered - cursor);
-                self.held.groups.insert(id, Held { start: Start { index: cursor, term: None }, bytes });
+                self.held
+                    .groups
+                    .insert(id, HeldEntries { start: ReadableLogStart { index: cursor, term: None }, bytes });
                 cursor
             }
         };

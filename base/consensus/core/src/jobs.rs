@@ -18,7 +18,7 @@ use crate::storage::{GroupId, StorageError};
 const JOB_ROWS: usize = 2048;
 
 /// The result of running a sequence of commands.
-pub(crate) struct Run<E> {
+pub(crate) struct CommandRun<E> {
     pub(crate) batch: Batch,
     pub(crate) hash: StateHash,
     pub(crate) entries: Vec<RunEntry<E>>,
@@ -43,7 +43,7 @@ pub(crate) fn run<M: Machine>(
     hash: StateHash,
     entries: &[Entry],
     rows_max: usize,
-) -> Result<Run<M::Effect>, StorageError> {
+) -> Result<CommandRun<M::Effect>, StorageError> {
     let mut tx = Tx::new(table, hash);
     let mut ran = Vec::new();
     for entry in entries {
@@ -55,13 +55,13 @@ pub(crate) fn run<M: Machine>(
         ran.push(RunEntry { index: entry.index, term: entry.term, applied });
     }
     let (batch, hash) = tx.finish();
-    Ok(Run { batch, hash, entries: ran })
+    Ok(CommandRun { batch, hash, entries: ran })
 }
 
 /// Commands of one group, together with the state that precedes them. The group applies nothing else until
 /// the result is returned.
 #[must_use = "its group waits for the result"]
-pub struct Job<M, T> {
+pub struct ApplyJob<M, T> {
     pub(crate) group: GroupId,
     pub(crate) number: u64,
     pub(crate) machine: M,
@@ -74,10 +74,10 @@ pub struct Job<M, T> {
 pub struct FinishedJob<E> {
     pub(crate) group: GroupId,
     pub(crate) number: u64,
-    pub(crate) run: Result<Run<E>, StorageError>,
+    pub(crate) run: Result<CommandRun<E>, StorageError>,
 }
 
-impl<M: Machine, T: Table> Job<M, T> {
+impl<M: Machine, T: Table> ApplyJob<M, T> {
     pub fn run(self) -> FinishedJob<M::Effect> {
         let run = run(&self.machine, &self.table, self.hash, &self.entries, JOB_ROWS);
         FinishedJob { group: self.group, number: self.number, run }
@@ -85,7 +85,7 @@ impl<M: Machine, T: Table> Job<M, T> {
 }
 
 /// A thread pool that applies the short runs of a busy turn in parallel.
-pub struct Crew<M: Machine, T> {
+pub struct ApplyPool<M: Machine, T> {
     pub threads: u64,
     /// Minimum number of entries, in more than one group, that a turn must apply for the pool to be used.
     pub entries_min: usize,
@@ -93,15 +93,15 @@ pub struct Crew<M: Machine, T> {
 }
 
 /// Runs jobs in parallel, and returns their results when all have finished.
-type RunAll<M, T> = fn(Vec<Job<M, T>>) -> Vec<FinishedJob<<M as Machine>::Effect>>;
+type RunAll<M, T> = fn(Vec<ApplyJob<M, T>>) -> Vec<FinishedJob<<M as Machine>::Effect>>;
 
-impl<M: Machine, T> fmt::Debug for Crew<M, T> {
+impl<M: Machine, T> fmt::Debug for ApplyPool<M, T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Crew").field("threads", &self.threads).finish_non_exhaustive()
     }
 }
 
-impl<M, T> fmt::Debug for Job<M, T> {
+impl<M, T> fmt::Debug for ApplyJob<M, T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Job").field("group", &self.group).finish_non_exhaustive()
     }

@@ -89,7 +89,7 @@ mod transfers;
 mod turn;
 mod wanted;
 
-pub use jobs::{Crew, FinishedJob, Job};
+pub use jobs::{ApplyJob, ApplyPool, FinishedJob};
 pub use membership::Membership;
 pub use peer::{Now, PeerBatch, PeerMessage};
 pub use raft::eraftpb;

@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_gap_is_a_loss_unless_the_log_may_have_gaps() {
+    fn gap_counts_as_damage_unless_the_log_may_have_gaps() {
         for (numbers, stale) in [(&[3][..], 0), (&[7, 8, 9][..], 0), (&[1, 2, 5, 6, 9, 10][..], 4)] {
             assert_eq!(stale_files(numbers, true).unwrap(), stale);
             assert_eq!(stale_files(numbers, false).is_err(), stale > 0);

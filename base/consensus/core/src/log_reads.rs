@@ -14,7 +14,7 @@ use eggs_proto::limits::MESSAGE_BYTES_MAX;
 use eggs_proto::pb;
 use raft::eraftpb::{Entry, EntryType};
 
-use crate::held_logs::Start;
+use crate::held_logs::ReadableLogStart;
 use crate::open::FOUNDED;
 use crate::peer::Now;
 use crate::replica::Replica;
@@ -84,7 +84,7 @@ impl LogReads {
 
 /// The remaining capacity of a reply.
 #[derive(Debug)]
-struct Budget {
+struct LogReplyBudget {
     bytes: usize,
     entries: u64,
     /// Whether the next part is the reply's first, which always includes at least one entry, however large.
@@ -151,7 +151,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
     /// reply may be lost.
     fn note_reader(&mut self, op: &pb::ReadLog, group: GroupId, reply: &pb::ReadLogReply, now: Duration) {
         let start = self.log_start(group).map_or(0, |start| start.index);
-        let Some(cursors) = self.held.asked(op.reader, now) else { return };
+        let Some(cursors) = self.held.record_request(op.reader, now) else { return };
         cursors.extend(op.groups.iter().filter_map(|cursor| Some((group_of(cursor)?, cursor.index))));
         let gaps = reply.parts.iter().filter(|part| part.is_gap);
         for part in gaps {
@@ -173,7 +173,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         mut led: BTreeSet<GroupId>,
         now: Duration,
     ) -> Result<Vec<pb::LogPart>, GroupError> {
-        let mut budget = Budget { bytes: REPLY_BYTES, entries: REPLY_ENTRIES, is_first: true };
+        let mut budget = LogReplyBudget { bytes: REPLY_BYTES, entries: REPLY_ENTRIES, is_first: true };
         let mut parts = Vec::new();
         for cursor in cursors {
             let Some(id) = group_of(cursor).filter(|id| led.remove(id)) else { continue };
@@ -197,7 +197,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         &self,
         id: GroupId,
         cursor: &pb::LogCursor,
-        budget: &mut Budget,
+        budget: &mut LogReplyBudget,
     ) -> Result<Option<pb::LogPart>, StorageError> {
         let (Some(replica), Some(start)) = (self.replicas.get(&id), self.log_start(id)) else {
             return Ok(None);
@@ -238,7 +238,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
     }
 
     /// Returns the term of the applied entry at `index`, which must not be before `start`.
-    fn term_at(&self, id: GroupId, start: Start, index: u64) -> Result<u64, StorageError> {
+    fn term_at(&self, id: GroupId, start: ReadableLogStart, index: u64) -> Result<u64, StorageError> {
         match start.term {
             Some(term) if index == start.index => Ok(term),
             _ if index == FOUNDED.0 => Ok(FOUNDED.1),
@@ -253,7 +253,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         id: GroupId,
         index: u64,
         last: u64,
-        budget: &mut Budget,
+        budget: &mut LogReplyBudget,
     ) -> Result<Vec<Entry>, StorageError> {
         let first = index.max(FOUNDED.0) + 1;
         let last = last.min(first + budget.entries - 1);

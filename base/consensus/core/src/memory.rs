@@ -38,14 +38,14 @@ struct MemoryLogInner {
     durable: Option<BTreeMap<GroupId, GroupEntries>>,
     skip_sync: bool,
     forget_votes: bool,
-    fail_next: Option<(String, Left)>,
+    fail_next: Option<(String, FailedWriteEffect)>,
     full: bool,
     syncs: u64,
 }
 
 /// How much of a failed write ends up in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Left {
+enum FailedWriteEffect {
     Nothing,
     Appended,
     All,
@@ -55,7 +55,7 @@ enum Left {
 struct GroupEntries {
     hard: HardState,
     first: u64,
-    entries: BTreeMap<u64, Record>,
+    entries: BTreeMap<u64, MemoryLogRecord>,
     founding: Vec<StoreId>,
     removed: bool,
     floor: (u64, u64),
@@ -66,7 +66,7 @@ struct GroupEntries {
 
 /// An entry as it would be stored on disk.
 #[derive(Debug, Clone)]
-struct Record {
+struct MemoryLogRecord {
     entry: Entry,
     /// Whether the record's checksum would match.
     is_whole: bool,
@@ -94,18 +94,18 @@ impl MemoryLog {
 
     /// Makes the next write fail without writing anything.
     pub fn fail_next(&self, why: &str) {
-        self.inner.lock().fail_next = Some((why.to_owned(), Left::Nothing));
+        self.inner.lock().fail_next = Some((why.to_owned(), FailedWriteEffect::Nothing));
     }
 
     /// Makes the next write report a failure even though all of it is written.
     pub fn fail_after_next(&self, why: &str) {
-        self.inner.lock().fail_next = Some((why.to_owned(), Left::All));
+        self.inner.lock().fail_next = Some((why.to_owned(), FailedWriteEffect::All));
     }
 
     /// Makes the next write fail partway: only the entries of groups that [only
     /// append](LogWrite::only_appends) are written.
     pub fn fail_within_next(&self, why: &str) {
-        self.inner.lock().fail_next = Some((why.to_owned(), Left::Appended));
+        self.inner.lock().fail_next = Some((why.to_owned(), FailedWriteEffect::Appended));
     }
 
     /// Sets whether every write fails for lack of space.
@@ -244,14 +244,14 @@ impl LogStore for MemoryLog {
         let mut inner = self.inner.lock();
         let failure = inner.fail_next.take();
         match &failure {
-            Some((why, Left::Nothing)) => return Err(StorageError::new(why.clone())),
-            Some((_, Left::Appended)) => writes.retain_mut(|write| {
+            Some((why, FailedWriteEffect::Nothing)) => return Err(StorageError::new(why.clone())),
+            Some((_, FailedWriteEffect::Appended)) => writes.retain_mut(|write| {
                 write.hard = None;
                 inner.groups.get(&write.group).is_some_and(|log| {
                     write.only_appends(log.entries.keys().next_back().copied().unwrap_or(0), log.hard.term)
                 })
             }),
-            Some((_, Left::All)) | None => {}
+            Some((_, FailedWriteEffect::All)) | None => {}
         }
         if inner.full {
             return Err(StorageError::new("no space left on device"));
@@ -285,7 +285,7 @@ impl LogStore for MemoryLog {
             }
             if let Some(first) = write.entries.first() {
                 log.entries.split_off(&first.index);
-                let record = |entry: Entry| (entry.index, Record { entry, is_whole: true, file });
+                let record = |entry: Entry| (entry.index, MemoryLogRecord { entry, is_whole: true, file });
                 log.entries.extend(write.entries.into_iter().map(record));
             }
             log.file = file;
@@ -466,7 +466,7 @@ impl MemorySnapshots {
         self.left_out = Some(prefix.to_vec());
     }
 
-    fn has_room(&self) -> Result<(), StorageError> {
+    fn ensure_not_full(&self) -> Result<(), StorageError> {
         if self.full { Err(StorageError::new("no space left on device")) } else { Ok(()) }
     }
 
@@ -480,7 +480,7 @@ impl MemorySnapshots {
         let Some((mut taking, mut rows)) = self.taking.pop_front() else { return Ok(None) };
         rows.extend(taking.next_page()?);
         let Some(mut meta) = taking.whole().cloned() else {
-            self.has_room()?;
+            self.ensure_not_full()?;
             self.taking.push_front((taking, rows));
             return Ok(None);
         };
@@ -573,7 +573,7 @@ impl SnapshotStore for MemorySnapshots {
         if let Some(why) = self.fail_next.take() {
             return Err(StorageError::new(why));
         }
-        self.has_room()?;
+        self.ensure_not_full()?;
         self.forget(taking.group());
         self.taking.push_back((taking, Vec::new()));
         Ok(())
@@ -624,7 +624,7 @@ impl SnapshotStore for MemorySnapshots {
         offset: u64,
         bytes: &[u8],
     ) -> Result<(), StorageError> {
-        self.has_room()?;
+        self.ensure_not_full()?;
         if offset == 0 {
             self.incoming.insert(group, (at, Vec::new()));
         }

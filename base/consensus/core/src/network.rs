@@ -12,7 +12,7 @@ use crate::peers::Heard;
 use crate::replica::Replica;
 use crate::replicas::{ELECTION_TICKS, GroupError, Replicas};
 use crate::storage::{GroupId, LogStore, SnapshotStore, StateStore, StorageError};
-use crate::wanted::{LeaderAction, Member, next_step};
+use crate::wanted::{LeaderAction, MemberHealth, next_step};
 
 /// Number of ticks without a message after which a store counts as unresponsive. By then it has missed more
 /// than two heartbeats, and every lease has expired.
@@ -70,8 +70,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
     pub fn receive(&mut self, from: StoreId, batch: PeerBatch, now: Now) -> Result<(), GroupError> {
         match self.peers.heard(from, &batch.heartbeat, self.ticks, now) {
             Heard::AsEver => {}
-            Heard::Back => self.wake_for(from, false),
-            Heard::Restarted => self.wake_for(from, true),
+            Heard::Back => self.on_peer_returned(from, false),
+            Heard::Restarted => self.on_peer_returned(from, true),
         }
         for (group, message) in batch.messages {
             self.receive_one(from, group, message).map_err(|error| GroupError { group, error })?;
@@ -114,7 +114,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         message: eraftpb::Message,
     ) -> Result<(), StorageError> {
         let kind = message.get_msg_type();
-        if message.from != from.0 || message.to != self.options.store.0 || !may_come_in(kind) {
+        if message.from != from.0 || message.to != self.options.store.0 || !is_peer_message(kind) {
             return Ok(());
         }
         let of_leader =
@@ -177,7 +177,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         if !is_no_news {
             match kind {
                 // A heartbeat only shows that the leader is awake, not that there is work.
-                MessageType::MsgHeartbeat => self.stir(id),
+                MessageType::MsgHeartbeat => self.resume_ticks(id),
                 _ => self.wake(id),
             }
         }
@@ -195,7 +195,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         self.ticks += 1;
         let fallen = self.peers.fallen_silent(self.ticks, SILENT_TICKS);
         for store in fallen {
-            self.wake_without(store);
+            self.on_peer_unresponsive(store);
         }
         self.peers.set_lagging(self.lags());
         // A host whose clock is off must not lead (CO-12).
@@ -290,7 +290,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
             };
             let peers = &self.peers;
             replica.listen_to_learners(peers);
-            let member = |store| Member {
+            let member = |store| MemberHealth {
                 caught_up: replica.is_caught_up(store),
                 alive: peers.is_staying(store),
                 on_time: peers.may_lead(store),
@@ -329,7 +329,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
     /// Hands over every group that another store can lead.
     fn hand_over_all(&mut self) {
         let led = self.replicas.iter().filter(|(_, replica)| replica.is_raft_leader());
-        let heirs: Vec<_> = led.filter_map(|(&id, replica)| Some((id, self.heir(replica)?))).collect();
+        let heirs: Vec<_> = led.filter_map(|(&id, replica)| Some((id, self.successor(replica)?))).collect();
         for (id, store) in heirs {
             if let Some(replica) = self.replicas.get_mut(&id) {
                 replica.transfer(store);
@@ -340,7 +340,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
     }
 
     /// Returns a voter that could take over the group's leadership from this store.
-    pub(crate) fn heir(&self, replica: &Replica<M, L>) -> Option<StoreId> {
+    pub(crate) fn successor(&self, replica: &Replica<M, L>) -> Option<StoreId> {
         let fit = |&&store: &&StoreId| {
             store != self.options.store
                 && replica.is_caught_up(store)
@@ -377,7 +377,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
     }
 
     /// Resumes ticks for a group, without marking it as having work.
-    fn stir(&mut self, id: GroupId) {
+    fn resume_ticks(&mut self, id: GroupId) {
         if let Some(replica) = self.replicas.get_mut(&id) {
             replica.asleep = false;
             replica.sleep_offer = None;
@@ -389,7 +389,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
 
     /// Wakes the groups that are affected by `store` becoming reachable again. Groups that went to sleep
     /// without it may have entries for it, and if it restarted, it no longer leads any group.
-    fn wake_for(&mut self, store: StoreId, restarted: bool) {
+    fn on_peer_returned(&mut self, store: StoreId, restarted: bool) {
         for (&id, replica) in &mut self.replicas {
             let led_there = replica.leader() == Some(store);
             if led_there && restarted {
@@ -405,7 +405,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
 
     /// Wakes the groups that are affected by `store` becoming unresponsive. The groups that it led need a new
     /// leader, and this store must step down in groups that have lost their quorum.
-    fn wake_without(&mut self, store: StoreId) {
+    fn on_peer_unresponsive(&mut self, store: StoreId) {
         for (&id, replica) in &mut self.replicas {
             let members = replica.membership();
             let heard = |&&voter: &&StoreId| voter == self.options.store || !self.peers.is_silent(voter);
@@ -441,7 +441,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
 }
 
 /// Returns whether raft sends this kind of message to other stores. The other kinds are for local use only.
-fn may_come_in(kind: MessageType) -> bool {
+fn is_peer_message(kind: MessageType) -> bool {
     matches!(
         kind,
         MessageType::MsgAppend

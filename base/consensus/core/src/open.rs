@@ -10,7 +10,7 @@ use raft::RawNode;
 use raft::eraftpb::HardState;
 
 use crate::group_log::GroupLog;
-use crate::held_logs::Start;
+use crate::held_logs::ReadableLogStart;
 use crate::membership::Membership;
 use crate::replica::{Replica, raft_failed};
 use crate::replicas::Replicas;
@@ -29,7 +29,7 @@ const ENTRY_BYTES: u64 = 64;
 pub(crate) const FOUNDED: (u64, u64) = (1, 1);
 
 /// The durable data of a group: its log and its snapshot.
-struct Truth {
+struct DurableGroupData {
     log_state: LogState,
     snapshot: Option<SnapshotMeta>,
     /// The index and term after which the log begins.
@@ -37,7 +37,7 @@ struct Truth {
 }
 
 /// Returns whether the log diverges from the history that led to the snapshot with this index and term.
-pub(crate) fn is_other_history(
+pub(crate) fn is_diverged(
     log: &impl LogStore,
     id: GroupId,
     state: &LogState,
@@ -72,7 +72,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
     /// Returns the approximate total size of a group's snapshot and log. Fails if the two are inconsistent.
     pub(crate) fn stored_bytes(&mut self, id: GroupId) -> Result<u64, StorageError> {
         let Some(log_state) = self.log.load(id)?.filter(|log| !log.removed) else { return Ok(0) };
-        let Truth { log_state, snapshot, before } = self.truth(id, log_state)?;
+        let DurableGroupData { log_state, snapshot, before } = self.load_durable(id, log_state)?;
         Ok(snapshot.map_or(0, |meta| meta.bytes) + self.estimate(id, before.0 + 1, log_state.last)?)
     }
 
@@ -80,7 +80,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
     /// the state is already usable, or if opening the group involves no stored rows.
     pub(crate) fn needed_rebuild(&mut self, id: GroupId) -> Result<Option<Restoring>, StorageError> {
         let Some(log_state) = self.log.load(id)?.filter(|log| !log.removed) else { return Ok(None) };
-        let Truth { log_state, snapshot, before } = self.truth(id, log_state)?;
+        let DurableGroupData { log_state, snapshot, before } = self.load_durable(id, log_state)?;
         let has_rows = snapshot.is_some() || self.state.applied(id)?.is_some();
         if log_state.last == 0 || !has_rows || self.usable_state(id, before.0, &log_state, false)?.is_some() {
             return Ok(None);
@@ -90,7 +90,11 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
     }
 
     /// Loads a group's snapshot metadata, and checks that its log continues from the snapshot.
-    fn truth(&mut self, id: GroupId, mut log_state: LogState) -> Result<Truth, StorageError> {
+    fn load_durable(
+        &mut self,
+        id: GroupId,
+        mut log_state: LogState,
+    ) -> Result<DurableGroupData, StorageError> {
         let snapshot = self.snapshots.latest(id)?;
         let before = match &snapshot {
             Some(meta) => (meta.index, meta.term),
@@ -103,11 +107,11 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
                 log_state.first, before.0
             )));
         }
-        self.drop_other_history(id, &mut log_state, before)?;
+        self.drop_diverged_log(id, &mut log_state, before)?;
         if snapshot.is_some() && log_state.first <= before.0.min(log_state.last) {
             // The entries that the snapshot covers may have been held for readers. The first turn removes
             // them.
-            self.held.hold(id, Start { index: before.0, term: Some(before.1) }, 0);
+            self.held.hold(id, ReadableLogStart { index: before.0, term: Some(before.1) }, 0);
         }
         log_state.last = log_state.last.max(before.0);
         if log_state.hard.commit > log_state.last {
@@ -119,7 +123,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         // The entries that a snapshot covers were committed, and the log after the snapshot may be empty.
         log_state.hard.commit = log_state.hard.commit.max(before.0);
         log_state.hard.term = log_state.hard.term.max(before.1);
-        Ok(Truth { log_state, snapshot, before })
+        Ok(DurableGroupData { log_state, snapshot, before })
     }
 
     fn open_replica(
@@ -129,7 +133,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         log_state: LogState,
         is_restored: bool,
     ) -> Result<Replica<M, L>, StorageError> {
-        let Truth { mut log_state, snapshot, before } = self.truth(id, log_state)?;
+        let DurableGroupData { mut log_state, snapshot, before } = self.load_durable(id, log_state)?;
         let usable = if log_state.last == 0 {
             // The replica is waiting for its first snapshot. Any stored state is left over from an earlier
             // membership.
@@ -197,13 +201,13 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
 
     /// Empties a log that diverges from the snapshot. This happens if another store's snapshot was installed,
     /// and the process crashed before the log was restarted after that snapshot.
-    fn drop_other_history(
+    fn drop_diverged_log(
         &mut self,
         id: GroupId,
         log_state: &mut LogState,
         (index, term): (u64, u64),
     ) -> Result<(), StorageError> {
-        let other = is_other_history(&*self.log, id, log_state, (index, term))?;
+        let other = is_diverged(&*self.log, id, log_state, (index, term))?;
         if other {
             let mut hard = log_state.hard.clone();
             hard.commit = hard.commit.min(index);

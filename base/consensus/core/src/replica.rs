@@ -11,7 +11,7 @@ use raft::eraftpb::{self, ConfChangeType, ConfChangeV2, Entry, EntryType};
 use raft::{ProgressState, RawNode, StateRole, Storage as _};
 
 use crate::group_log::GroupLog;
-use crate::jobs::Run;
+use crate::jobs::CommandRun;
 use crate::membership::Membership;
 use crate::peers::Peers;
 use crate::replicas::{
@@ -19,7 +19,7 @@ use crate::replicas::{
     SNAPSHOT_LOG_BYTES_MIN, SNAPSHOT_LOG_FACTOR,
 };
 use crate::storage::{AppliedRow, GroupCommit, GroupId, LogChange, LogStore, SnapshotMeta, StorageError};
-use crate::wanted::Change;
+use crate::wanted::MembershipChange;
 
 /// A follower that lacks at most this many entries counts as caught up: they are on their way to it.
 const CAUGHT_UP_ENTRIES: u64 = 256;
@@ -567,7 +567,7 @@ impl<M: Machine, L: LogStore> Replica<M, L> {
     // ---- log ----
 
     /// Proposes a change of the members. Returns false if raft accepts none now.
-    pub(crate) fn propose_change(&mut self, change: Change) -> bool {
+    pub(crate) fn propose_change(&mut self, change: MembershipChange) -> bool {
         self.node.propose_conf_change(Vec::new(), change.to_conf()).is_ok()
     }
 
@@ -582,7 +582,7 @@ impl<M: Machine, L: LogStore> Replica<M, L> {
     /// Makes a run of the next entries the replica's own. Returns what the state store must get.
     pub(crate) fn take_run(
         &mut self,
-        run: Run<M::Effect>,
+        run: CommandRun<M::Effect>,
         answers: &mut Vec<Answer<M::Effect>>,
     ) -> Result<GroupCommit, StorageError> {
         for entry in run.entries {

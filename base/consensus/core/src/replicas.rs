@@ -503,7 +503,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         // A wrong clock would drag the others' times along. So this host first hands leadership over, if
         // another store can take it.
         let off = !self.clock_is_good && !self.peers.clock_is_good();
-        if !replica.leads() || (off && self.heir(replica).is_some()) {
+        if !replica.leads() || (off && self.successor(replica).is_some()) {
             return Err(ProposeError::NotLeader);
         }
         let replica = self.replicas.get_mut(&id).ok_or(ProposeError::UnknownGroup)?;

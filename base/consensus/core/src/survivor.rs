@@ -13,9 +13,9 @@ use protobuf::Message as _;
 use raft::eraftpb::{Entry, EntryType, HardState};
 
 use crate::membership::Membership;
-use crate::open::{FOUNDED, is_other_history};
+use crate::open::{FOUNDED, is_diverged};
 use crate::storage::{GroupId, LogChange, LogState, LogStore, LogWrite, SnapshotStore, StorageError};
-use crate::wanted::Change;
+use crate::wanted::MembershipChange;
 
 /// Bytes of entries read at once.
 const READ_BYTES: u64 = 4 << 20;
@@ -63,7 +63,7 @@ impl Survivor {
             Some(meta) => ((meta.index, meta.term), meta.membership),
             None => (FOUNDED, Membership::founding(&state.founding)),
         };
-        let restarts = is_other_history(log, group, &state, before)?;
+        let restarts = is_diverged(log, group, &state, before)?;
         let LogState { hard, last, floor, .. } = state;
         let last = if restarts { before.0 } else { last };
         let (mut index, mut term) = before;
@@ -108,7 +108,7 @@ impl Survivor {
         let term = self.hard.term.max(self.term) + 1;
         let mut entries = Vec::new();
         for member in self.membership.members().filter(|member| lost.contains(member)) {
-            let change = Change::Remove(member).to_conf().write_to_bytes();
+            let change = MembershipChange::Remove(member).to_conf().write_to_bytes();
             let data = change.map_err(|error| StorageError::new(error.to_string()))?.into();
             let mut entry = Entry { data, ..Entry::default() };
             entry.set_entry_type(EntryType::EntryConfChangeV2);

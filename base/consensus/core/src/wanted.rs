@@ -21,19 +21,19 @@ pub struct Wanted {
 
 /// A single membership change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Change {
+pub(crate) enum MembershipChange {
     AddLearner(StoreId),
     Promote(StoreId),
     Remove(StoreId),
 }
 
-impl Change {
+impl MembershipChange {
     /// Converts the change to the form that raft writes to the log.
     pub(crate) fn to_conf(self) -> ConfChangeV2 {
         let (kind, store) = match self {
-            Change::AddLearner(store) => (ConfChangeType::AddLearnerNode, store),
-            Change::Promote(store) => (ConfChangeType::AddNode, store),
-            Change::Remove(store) => (ConfChangeType::RemoveNode, store),
+            MembershipChange::AddLearner(store) => (ConfChangeType::AddLearnerNode, store),
+            MembershipChange::Promote(store) => (ConfChangeType::AddNode, store),
+            MembershipChange::Remove(store) => (ConfChangeType::RemoveNode, store),
         };
         let mut single = ConfChangeSingle { node_id: store.0, ..ConfChangeSingle::default() };
         single.set_change_type(kind);
@@ -44,7 +44,7 @@ impl Change {
 /// The next action that a leader takes to reach the wanted membership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LeaderAction {
-    Change(Change),
+    Change(MembershipChange),
     Transfer(StoreId),
     /// No action is possible yet, for example because a learner is still catching up.
     Wait,
@@ -54,7 +54,7 @@ pub(crate) enum LeaderAction {
 
 /// The condition of a member, as its leader sees it.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Member {
+pub(crate) struct MemberHealth {
     /// Whether the member has nearly all of the log.
     pub caught_up: bool,
     /// Whether the member can communicate with the leader in both directions and is not about to stop.
@@ -73,7 +73,7 @@ pub(crate) fn next_step(
     me: StoreId,
     membership: &Membership,
     wanted: &Wanted,
-    member: impl Fn(StoreId) -> Member,
+    member: impl Fn(StoreId) -> MemberHealth,
 ) -> LeaderAction {
     if wanted.voters.is_empty() {
         return LeaderAction::Done;
@@ -87,14 +87,14 @@ pub(crate) fn next_step(
                 waits = true;
                 continue;
             }
-            return LeaderAction::Change(Change::AddLearner(store));
+            return LeaderAction::Change(MembershipChange::AddLearner(store));
         }
         if member(store).lost {
-            return LeaderAction::Change(Change::Remove(store));
+            return LeaderAction::Change(MembershipChange::Remove(store));
         }
         let fit_voters = membership.voters.iter().filter(|&&voter| fit(voter)).count() + 1;
         if fit(store) && fit_voters > membership.voters.len().div_ceil(2) {
-            return LeaderAction::Change(Change::Promote(store));
+            return LeaderAction::Change(MembershipChange::Promote(store));
         }
         waits = true;
     }
@@ -119,14 +119,14 @@ pub(crate) fn next_step(
         let count = left.clone().count();
         let fit_count = left.filter(|&&voter| fit(voter)).count();
         if fit_count > count / 2 {
-            return LeaderAction::Change(Change::Remove(store));
+            return LeaderAction::Change(MembershipChange::Remove(store));
         }
     }
     if !surplus.is_empty() {
         return LeaderAction::Wait;
     }
     if let Some(&learner) = membership.learners.iter().find(|learner| !wanted.voters.contains(learner)) {
-        return LeaderAction::Change(Change::Remove(learner));
+        return LeaderAction::Change(MembershipChange::Remove(learner));
     }
     match preferred {
         Some(store) => LeaderAction::Transfer(store),
@@ -154,7 +154,7 @@ mod tests {
     fn step(now: &Membership, wanted: &[u64], preferred: u64, dead: &[u64], behind: &[u64]) -> LeaderAction {
         let preferred = (preferred != 0).then_some(StoreId(preferred));
         let wanted = Wanted { voters: stores(wanted), preferred, known: Membership::default() };
-        next_step(ME, now, &wanted, |store| Member {
+        next_step(ME, now, &wanted, |store| MemberHealth {
             alive: !dead.contains(&store.0),
             caught_up: !behind.contains(&store.0),
             on_time: true,
@@ -163,33 +163,42 @@ mod tests {
     }
 
     #[test]
-    fn it_grows_before_it_shrinks() {
+    fn members_are_added_before_others_are_removed() {
         let three = membership(&[1, 2, 3], &[]);
         assert_eq!(
             step(&three, &[1, 2, 4], 0, &[3], &[]),
-            LeaderAction::Change(Change::AddLearner(StoreId(4)))
+            LeaderAction::Change(MembershipChange::AddLearner(StoreId(4)))
         );
         let learning = membership(&[1, 2, 3], &[4]);
         assert_eq!(step(&learning, &[1, 2, 4], 0, &[3], &[4]), LeaderAction::Wait);
         assert_eq!(
             step(&learning, &[1, 2, 4], 0, &[3], &[]),
-            LeaderAction::Change(Change::Promote(StoreId(4)))
+            LeaderAction::Change(MembershipChange::Promote(StoreId(4)))
         );
         let four = membership(&[1, 2, 3, 4], &[]);
-        assert_eq!(step(&four, &[1, 2, 4], 0, &[3], &[]), LeaderAction::Change(Change::Remove(StoreId(3))));
+        assert_eq!(
+            step(&four, &[1, 2, 4], 0, &[3], &[]),
+            LeaderAction::Change(MembershipChange::Remove(StoreId(3)))
+        );
         assert_eq!(step(&membership(&[1, 2, 4], &[]), &[1, 2, 4], 1, &[], &[]), LeaderAction::Done);
     }
 
     #[test]
-    fn a_learner_that_is_lost_is_added_anew() {
+    fn lost_learner_is_removed_and_added_again() {
         let learning = membership(&[1, 2, 3], &[99]);
-        assert_eq!(step(&learning, &[1, 2, 99], 0, &[], &[99]), LeaderAction::Change(Change::Remove(LOST)));
+        assert_eq!(
+            step(&learning, &[1, 2, 99], 0, &[], &[99]),
+            LeaderAction::Change(MembershipChange::Remove(LOST))
+        );
         let three = membership(&[1, 2, 3], &[]);
-        assert_eq!(step(&three, &[1, 2, 99], 0, &[], &[]), LeaderAction::Change(Change::AddLearner(LOST)));
+        assert_eq!(
+            step(&three, &[1, 2, 99], 0, &[], &[]),
+            LeaderAction::Change(MembershipChange::AddLearner(LOST))
+        );
     }
 
     #[test]
-    fn a_live_quorum_is_never_given_up() {
+    fn changes_always_keep_a_live_quorum() {
         // Two of three voters are dead. Promoting store 4 would give only two live voters out of four.
         assert_eq!(step(&membership(&[1, 2, 3], &[4]), &[1, 2, 4], 0, &[2, 3], &[]), LeaderAction::Wait);
         // Removing store 2 would leave only store 1 and the dead store 3.
@@ -197,16 +206,16 @@ mod tests {
         // The dead voter is removed first. After that, the live surplus voter can be removed too.
         assert_eq!(
             step(&membership(&[1, 2, 3], &[]), &[1], 0, &[3], &[]),
-            LeaderAction::Change(Change::Remove(StoreId(3)))
+            LeaderAction::Change(MembershipChange::Remove(StoreId(3)))
         );
         assert_eq!(
             step(&membership(&[1, 2], &[]), &[1], 0, &[], &[]),
-            LeaderAction::Change(Change::Remove(StoreId(2)))
+            LeaderAction::Change(MembershipChange::Remove(StoreId(2)))
         );
     }
 
     #[test]
-    fn who_leads_hands_over_before_it_goes() {
+    fn leader_transfers_leadership_before_its_removal() {
         let four = membership(&[1, 2, 3, 4], &[]);
         assert_eq!(step(&four, &[2, 3, 4], 3, &[], &[]), LeaderAction::Transfer(StoreId(3)));
         assert_eq!(step(&four, &[2, 3, 4], 3, &[3], &[]), LeaderAction::Transfer(StoreId(2)));
@@ -220,7 +229,7 @@ mod tests {
     /// Tries every initial membership, every wanted set of live stores, and every set of dead stores that
     /// leaves a quorum. The steps must reach the wanted set, and each step must keep a live quorum.
     #[test]
-    fn it_always_gets_there() {
+    fn membership_always_converges_to_wanted_voters() {
         let sets = |sizes: std::ops::RangeInclusive<usize>| {
             (1u64..64)
                 .map(|bits| (1..=6).filter(|n| bits >> (n - 1) & 1 == 1).collect::<BTreeSet<u64>>())
@@ -233,21 +242,25 @@ mod tests {
                     if !quorum(&from, &dead) || to.iter().any(|store| dead.contains(store)) {
                         continue;
                     }
-                    go(&from, &to, &dead);
+                    assert_converges(&from, &to, &dead);
                 }
             }
         }
     }
 
-    fn go(from: &BTreeSet<u64>, to: &BTreeSet<u64>, dead: &BTreeSet<u64>) {
+    fn assert_converges(from: &BTreeSet<u64>, to: &BTreeSet<u64>, dead: &BTreeSet<u64>) {
         let ids = |set: &BTreeSet<u64>| set.iter().copied().map(StoreId).collect::<Vec<_>>();
         let mut now = Membership { voters: ids(from), ..Membership::default() };
         let wanted = Wanted { voters: ids(to), ..Wanted::default() };
         let alive = |store: StoreId| !dead.contains(&store.0);
         let mut leader = now.voters.iter().copied().find(|&store| alive(store)).unwrap();
         for _ in 0..40 {
-            let member =
-                |store| Member { alive: alive(store), caught_up: alive(store), on_time: true, lost: false };
+            let member = |store| MemberHealth {
+                alive: alive(store),
+                caught_up: alive(store),
+                on_time: true,
+                lost: false,
+            };
             match next_step(leader, &now, &wanted, member) {
                 LeaderAction::Done => {
                     assert_eq!((now.voters, now.learners), (wanted.voters, vec![]));
@@ -255,13 +268,13 @@ mod tests {
                 }
                 LeaderAction::Wait => panic!("{from:?} to {to:?} without {dead:?} waits at {now:?}"),
                 LeaderAction::Transfer(store) => leader = store,
-                LeaderAction::Change(Change::AddLearner(store)) => now.learners.push(store),
-                LeaderAction::Change(Change::Promote(store)) => {
+                LeaderAction::Change(MembershipChange::AddLearner(store)) => now.learners.push(store),
+                LeaderAction::Change(MembershipChange::Promote(store)) => {
                     now.learners.retain(|&learner| learner != store);
                     now.voters.push(store);
                     now.voters.sort_unstable();
                 }
-                LeaderAction::Change(Change::Remove(store)) => {
+                LeaderAction::Change(MembershipChange::Remove(store)) => {
                     assert_ne!(store, leader);
                     now.voters.retain(|&voter| voter != store);
                     now.learners.retain(|&learner| learner != store);

@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repeated_command_runs_once_and_answers_twice() {
+    fn repeated_command_runs_once_and_returns_the_same_reply() {
         let mut table = MemoryTable::default();
         assert_eq!(run(&mut table, 7, 1, 10, b"a"), ran(b"a"));
         assert_eq!(run(&mut table, 7, 1, 11, b"a"), Applied::Repeated(Bytes::from_static(b"a")));
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn old_sessions_go_when_new_ones_come() {
+    fn new_sessions_evict_expired_sessions() {
         let mut table = MemoryTable::default();
         for session in 1..=100 {
             run(&mut table, session, 1, session, b"");

@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn short_and_long_rows_have_the_hash_of_their_parts() {
+    fn row_hash_matches_incremental_hash_at_all_lengths() {
         for length in 0..2 * SHORT_BYTES {
             let value: Vec<u8> = (0..length).map(|n| n as u8).collect();
             let mut hasher = Xxh3::new();

@@ -17,7 +17,7 @@ use crate::table::{Batch, ByRef, Row, Table, TableError, page_under};
 #[derive(Debug)]
 pub struct Tx<'a, T: Table + ?Sized = dyn Table + 'a> {
     table: &'a T,
-    writes: BTreeMap<Bytes, Write>,
+    writes: BTreeMap<Bytes, PendingRowWrite>,
     /// Cache of the rows that were read but not yet written. Most rows are read before they are written, and
     /// the state hash needs their old values.
     reads: RefCell<BTreeMap<Bytes, Option<Bytes>>>,
@@ -25,7 +25,7 @@ pub struct Tx<'a, T: Table + ?Sized = dyn Table + 'a> {
 }
 
 #[derive(Debug)]
-struct Write {
+struct PendingRowWrite {
     before: Option<Bytes>,
     now: Option<Bytes>,
 }
@@ -58,7 +58,7 @@ impl<'a, T: Table + ?Sized> Tx<'a, T> {
         let key = key.into();
         // If the key existed, the state hash would still include its previous value.
         debug_assert!(!matches!(self.get(&key), Ok(Some(_))), "{key:?} is not new");
-        self.writes.insert(key, Write { before: None, now: Some(value.into()) });
+        self.writes.insert(key, PendingRowWrite { before: None, now: Some(value.into()) });
     }
 
     pub fn delete(&mut self, key: impl Into<Bytes>) -> Result<(), TableError> {
@@ -78,7 +78,7 @@ impl<'a, T: Table + ?Sized> Tx<'a, T> {
                 Some(before) => before,
                 None => self.table.get(&key)?,
             };
-            self.writes.insert(key, Write { before, now: value });
+            self.writes.insert(key, PendingRowWrite { before, now: value });
         }
         Ok(())
     }
@@ -87,7 +87,7 @@ impl<'a, T: Table + ?Sized> Tx<'a, T> {
     pub fn finish(self) -> (Batch, StateHash) {
         let Tx { writes, mut hash, .. } = self;
         let mut changes = Vec::with_capacity(writes.len());
-        for (key, Write { before, now }) in writes {
+        for (key, PendingRowWrite { before, now }) in writes {
             if before == now {
                 continue;
             }

@@ -14,10 +14,10 @@ const LEAD_MAX: u32 = 1024;
 
 /// Per-shard request counts since the daemon started.
 #[derive(Debug)]
-pub struct Loads(Vec<Mutex<Load>>);
+pub struct Loads(Vec<Mutex<ShardRequestLoad>>);
 
 #[derive(Debug, Default)]
-struct Load {
+struct ShardRequestLoad {
     requests: u64,
     candidate: u64,
     lead: u32,
@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_is_named_while_it_has_most_requests() {
+    fn directory_is_reported_while_it_has_most_requests() {
         let loads = Loads::default();
         let after = |directories: &[u64]| {
             for &directory in directories.iter().cycle().take(6000) {

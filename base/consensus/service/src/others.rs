@@ -24,9 +24,9 @@ pub(crate) const NO_OTHER: &str =
 
 /// The decision about a store that has lost its data.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Verdict {
+enum ReplacementDecision {
     /// The other replicas have the store's data, so the store can be replaced.
-    GiveUp,
+    Replace,
     /// The other replicas are not yet known to have the store's data. The string gives the reason.
     Wait(String),
     /// The store held the only replica of a group, so it must be kept.
@@ -37,7 +37,7 @@ enum Verdict {
 ///
 /// # Errors
 /// Returns advice for the operator if that is not confirmed in time.
-pub(crate) async fn have_it(
+pub(crate) async fn wait_for_other_replicas(
     store: StoreId,
     shuckle: &[String],
     secret: &Secret,
@@ -60,9 +60,9 @@ pub(crate) async fn have_it(
     loop {
         let why = match registry.map(false).await {
             Ok(map) => match judge(store, first.get_or_insert_with(|| map.clone()), &map) {
-                Verdict::GiveUp => return Ok(()),
-                Verdict::Keep => return Err(NO_OTHER.to_owned()),
-                Verdict::Wait(why) => why,
+                ReplacementDecision::Replace => return Ok(()),
+                ReplacementDecision::Keep => return Err(NO_OTHER.to_owned()),
+                ReplacementDecision::Wait(why) => why,
             },
             Err(error) if error.is_fatal() => return Err(error.to_string()),
             Err(error) => error.to_string(),
@@ -79,7 +79,7 @@ pub(crate) async fn have_it(
 
 /// Decides from `map` whether `store` can be replaced. `first` is the map from the time when `store` began
 /// the check.
-fn judge(store: StoreId, first: &pb::ClusterMapReply, map: &pb::ClusterMapReply) -> Verdict {
+fn judge(store: StoreId, first: &pb::ClusterMapReply, map: &pb::ClusterMapReply) -> ReplacementDecision {
     // A report time that differs from the time in `first` is newer. This also holds if the registry's leader
     // has changed since, because the new leader received all its store reports after `first`.
     let heard_stores: BTreeMap<u64, u64> =
@@ -101,11 +101,11 @@ fn judge(store: StoreId, first: &pb::ClusterMapReply, map: &pb::ClusterMapReply)
         }
         let voters = said.into_iter().find(|stores| !stores.is_empty()).map_or(&[][..], Vec::as_slice);
         if voters == [store.0] {
-            return Verdict::Keep;
+            return ReplacementDecision::Keep;
         }
         let others = voters.iter().filter(|&&voter| voter != store.0);
         let (here, away): (Vec<u64>, Vec<u64>) =
-            others.partition(|voter| there.contains(voter) && is_as_far(place, **voter));
+            others.partition(|voter| there.contains(voter) && is_caught_up(place, **voter));
         let led = place.alive
             && there.contains(&place.leader)
             && place.leader != store.0
@@ -116,7 +116,7 @@ fn judge(store: StoreId, first: &pb::ClusterMapReply, map: &pb::ClusterMapReply)
             missing.extend(away);
         }
     }
-    let Some(&group) = waiting.first() else { return Verdict::GiveUp };
+    let Some(&group) = waiting.first() else { return ReplacementDecision::Replace };
     let group = u16::try_from(group).map_or_else(|_| group.to_string(), |group| GroupId(group).to_string());
     let host = |id: &u64| {
         let info = map.stores.iter().find(|info| info.id == *id);
@@ -130,12 +130,12 @@ fn judge(store: StoreId, first: &pb::ClusterMapReply, map: &pb::ClusterMapReply)
         let hosts: BTreeSet<String> = missing.iter().map(host).collect();
         why += &format!("; missing hosts {}", hosts.into_iter().collect::<Vec<_>>().join(", "));
     }
-    Verdict::Wait(why)
+    ReplacementDecision::Wait(why)
 }
 
 /// Returns whether `voter` has caught up with the leader, according to the leader's report. A voter that has
 /// just come back may still be catching up.
-fn is_as_far(place: &pb::GroupPlace, voter: u64) -> bool {
+fn is_caught_up(place: &pb::GroupPlace, voter: u64) -> bool {
     let progress = place.progress.iter().find(|progress| progress.store == voter);
     progress.is_none_or(|progress| progress.matched_index >= place.applied_index)
 }
@@ -175,13 +175,13 @@ mod tests {
     #[track_caller]
     fn waits(first: &pb::ClusterMapReply, now: &pb::ClusterMapReply, words: &[&str]) {
         match judge(ME, first, now) {
-            Verdict::Wait(why) => assert!(words.iter().all(|word| why.contains(word)), "{why}"),
+            ReplacementDecision::Wait(why) => assert!(words.iter().all(|word| why.contains(word)), "{why}"),
             verdict => panic!("{verdict:?}"),
         }
     }
 
     #[test]
-    fn a_store_is_given_up_only_when_a_live_majority_with_a_leader_is_left() {
+    fn store_is_replaced_only_if_a_majority_with_a_leader_remains() {
         let first = map(&[(1, 50), (2, 50), (3, 50)], 2, 50);
         // Reports that the registry got before this store asked may predate a power cut of all hosts.
         waits(&first, &first, &["shard 7", "host-2, host-3"]);
@@ -191,7 +191,10 @@ mod tests {
         waits(&first, &map(&[(1, 50), (2, 60), (3, 60)], 0, 50), &["leader"]);
         waits(&first, &map(&[(1, 50), (2, 60), (3, 60)], 2, 50), &["leader"]);
         waits(&first, &map(&[(1, 60), (2, 60), (3, 60)], 1, 60), &["leader"]);
-        assert_eq!(judge(ME, &first, &map(&[(1, 50), (2, 60), (3, 60)], 2, 60)), Verdict::GiveUp);
+        assert_eq!(
+            judge(ME, &first, &map(&[(1, 50), (2, 60), (3, 60)], 2, 60)),
+            ReplacementDecision::Replace
+        );
 
         // Host 3 is back, but does not have the newest entries yet.
         let mut behind = map(&[(1, 50), (2, 60), (3, 60)], 2, 60);
@@ -200,23 +203,23 @@ mod tests {
             vec![pb::ReplicaProgress { store: 3, matched_index: 8, ..Default::default() }];
         waits(&first, &behind, &["host-3"]);
         behind.groups[0].progress[0].matched_index = 9;
-        assert_eq!(judge(ME, &first, &behind), Verdict::GiveUp);
+        assert_eq!(judge(ME, &first, &behind), ReplacementDecision::Replace);
 
         let five = map(&[(1, 50), (2, 50), (3, 50), (4, 50), (5, 50)], 2, 50);
         waits(&five, &map(&[(1, 50), (2, 60), (3, 60), (4, 50), (5, 0)], 2, 60), &["host-4, host-5"]);
         let three_left = map(&[(1, 50), (2, 60), (3, 60), (4, 60), (5, 0)], 2, 60);
-        assert_eq!(judge(ME, &five, &three_left), Verdict::GiveUp);
+        assert_eq!(judge(ME, &five, &three_left), ReplacementDecision::Replace);
         // While a fourth voter is being added, two live voters are not a majority.
         let four = map(&[(1, 50), (2, 50), (3, 50), (4, 50)], 2, 50);
         waits(&four, &map(&[(1, 50), (2, 60), (3, 60), (4, 50)], 2, 60), &["host-4"]);
     }
 
     #[test]
-    fn what_one_store_alone_has_is_kept_and_a_store_without_a_part_has_nothing_to_lose() {
+    fn sole_voter_is_kept_and_non_member_is_replaced() {
         let alone = map(&[(1, 50)], 1, 50);
-        assert_eq!(judge(ME, &alone, &alone), Verdict::Keep);
+        assert_eq!(judge(ME, &alone, &alone), ReplacementDecision::Keep);
         let mut others = map(&[(2, 50), (3, 50), (4, 50)], 2, 50);
-        assert_eq!(judge(ME, &others, &others), Verdict::GiveUp);
+        assert_eq!(judge(ME, &others, &others), ReplacementDecision::Replace);
         // This store is wanted as a voter and may already be one. Only a report from the leader can settle
         // that.
         others.groups[0].wanted = vec![1, 2, 3];
@@ -225,7 +228,7 @@ mod tests {
         let mut new = map(&[(1, 50)], 0, 0);
         new.groups[0].voters.clear();
         new.groups[0].founding = vec![1];
-        assert_eq!(judge(ME, &new, &new), Verdict::Keep);
+        assert_eq!(judge(ME, &new, &new), ReplacementDecision::Keep);
         new.groups[0].founding = vec![1, 2, 3];
         waits(&new, &new, &["shard 7"]);
     }

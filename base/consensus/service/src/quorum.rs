@@ -19,7 +19,7 @@ use tokio::time::Instant;
 /// Upper bound on the duration of a normal election.
 const ELECTION_MAX: Duration = Duration::from_secs(3);
 /// Requests that are rejected within this time of each other are assumed to have the same cause.
-const SAME_TROUBLE: Duration = Duration::from_secs(5);
+const SAME_OUTAGE_WINDOW: Duration = Duration::from_secs(5);
 /// Minimum interval between probes of the same port.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -67,7 +67,7 @@ impl Quorum {
         let since = {
             let mut refused = self.refused.lock();
             let (since, last) = refused.entry(group).or_insert((now, now));
-            if now - *last > SAME_TROUBLE {
+            if now - *last > SAME_OUTAGE_WINDOW {
                 *since = now;
             }
             *last = now;
@@ -95,7 +95,7 @@ impl Quorum {
             let voters = self.voters(group, &map).await;
             let me = self.handle.store();
             let others: Vec<StoreId> = voters.iter().copied().filter(|&store| store != me).collect();
-            let missing: Vec<StoreId> = self.silent(&others, &map).await;
+            let missing: Vec<StoreId> = self.unreachable_stores(&others, &map).await;
             let answering = voters.len() - missing.len();
             if voters.is_empty() || answering > voters.len() / 2 {
                 return None;
@@ -123,7 +123,7 @@ impl Quorum {
     }
 
     /// Returns the members of `stores` whose port is unreachable or whose address is unknown.
-    async fn silent(&self, stores: &[StoreId], map: &pb::ClusterMapReply) -> Vec<StoreId> {
+    async fn unreachable_stores(&self, stores: &[StoreId], map: &pb::ClusterMapReply) -> Vec<StoreId> {
         let mut probes = self.probes.lock().await;
         let fresh = |probes: &BTreeMap<StoreId, (Instant, bool)>, store: &StoreId| {
             probes.get(store).is_some_and(|(at, _)| at.elapsed() < PROBE_INTERVAL)
@@ -132,21 +132,21 @@ impl Quorum {
         let tried = futures_util::future::join_all(due.map(|store| async move {
             let address = map.stores.iter().find(|info| info.id == store.0).map(|info| &info.address);
             let Some(address) = address else { return (store, false) };
-            (store, answers(address).await)
+            (store, is_reachable(address).await)
         }));
         let now = Instant::now();
         // Drop the results of stores that were not probed recently.
-        probes.retain(|_, (at, _)| now - *at < SAME_TROUBLE);
-        probes.extend(tried.await.into_iter().map(|(store, answers)| (store, (now, answers))));
+        probes.retain(|_, (at, _)| now - *at < SAME_OUTAGE_WINDOW);
+        probes.extend(tried.await.into_iter().map(|(store, is_reachable)| (store, (now, is_reachable))));
         stores
             .iter()
             .copied()
-            .filter(|store| !probes.get(store).is_some_and(|&(_, answers)| answers))
+            .filter(|store| !probes.get(store).is_some_and(|&(_, is_reachable)| is_reachable))
             .collect()
     }
 }
 
-async fn answers(address: &str) -> bool {
+async fn is_reachable(address: &str) -> bool {
     matches!(tokio::time::timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await, Ok(Ok(_)))
 }
 

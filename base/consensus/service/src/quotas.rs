@@ -16,7 +16,7 @@ use crate::ShardClient;
 
 /// How long the quotas above a directory are cached. The registry may reply with data that is already half
 /// this old.
-const PLACE_LIFETIME: Duration = Duration::from_secs(2);
+const QUOTA_CACHE_TTL: Duration = Duration::from_secs(2);
 /// How long a write waits for a directory's cached quotas to be refreshed. After that, the old entry is
 /// reused for another `QUOTA_CACHE_TTL`.
 const REFRESH_MAX: Duration = Duration::from_millis(250);
@@ -27,7 +27,7 @@ const REMEMBERED_MAX: usize = 65_536;
 const WAITING_MAX: Duration = Duration::from_secs(120);
 
 #[derive(Debug)]
-struct Place {
+struct CachedDirectoryQuotas {
     quotas: Vec<pb::Quota>,
     /// The quotas were read after this time.
     since: Time,
@@ -41,7 +41,7 @@ pub type WriteIds = (u64, u64);
 pub struct Quotas {
     clock: Handle,
     shards: Arc<OnceLock<ShardClient>>,
-    places: Arc<Mutex<BTreeMap<InodeId, Place>>>,
+    places: Arc<Mutex<BTreeMap<InodeId, CachedDirectoryQuotas>>>,
     /// The time of first arrival of each write that received a busy reply. With this, a usage count that
     /// takes longer than one attempt can still reject the write.
     waiting: Arc<Mutex<BTreeMap<WriteIds, Time>>>,
@@ -66,7 +66,7 @@ impl Quotas {
     pub fn above(&self, directory: InodeId, since: Time, now: Time) -> Option<Vec<pb::Quota>> {
         let places = self.places.lock();
         let place = places.get(&directory)?;
-        (place.since >= since && now.since(place.since) < PLACE_LIFETIME).then(|| place.quotas.clone())
+        (place.since >= since && now.since(place.since) < QUOTA_CACHE_TTL).then(|| place.quotas.clone())
     }
 
     /// Loads the quotas of `directories` into the cache, so that [`Quotas::above`] can return them. If a
@@ -102,14 +102,17 @@ impl Quotas {
         directories: Vec<InodeId>,
         since: Time,
     ) -> Result<(), String> {
-        let half = (PLACE_LIFETIME / 2).as_nanos() as u64;
+        let half = (QUOTA_CACHE_TTL / 2).as_nanos() as u64;
         let since = since.max(Time(self.clock.now().0.saturating_sub(half)));
         let ids = directories.iter().map(|directory| directory.0).collect();
         let op = pb::TakeCredit { since: since.0, directories: ids, ..Default::default() };
         let by_registry = async { Ok(self.ask(&registry, op).await?.above) };
         let by_shards = async {
             tokio::time::sleep(REFRESH_MAX).await;
-            try_join_all(directories.iter().map(|&directory| self.climb(directory)).collect::<Vec<_>>()).await
+            try_join_all(
+                directories.iter().map(|&directory| self.read_from_shards(directory)).collect::<Vec<_>>(),
+            )
+            .await
         };
         let above = select_ok([by_registry.boxed(), by_shards.boxed()]).await?.0;
         // Advance `since` again. Otherwise a slow reply would already have expired when it arrives.
@@ -120,19 +123,19 @@ impl Quotas {
             let median = *ages.select_nth_unstable(REMEMBERED_MAX / 2).1;
             places.retain(|_, place| place.since > median);
         }
-        let found = above.into_iter().map(|above| Place { quotas: above.quotas, since });
+        let found = above.into_iter().map(|above| CachedDirectoryQuotas { quotas: above.quotas, since });
         places.extend(directories.into_iter().zip(found));
         Ok(())
     }
 
     /// Reads the quotas above `directory` from the shards, in the same way as the registry does, so that a
     /// directory without quotas does not depend on the registry.
-    async fn climb(&self, directory: InodeId) -> Result<pb::QuotasAbove, String> {
+    async fn read_from_shards(&self, directory: InodeId) -> Result<pb::QuotasAbove, String> {
         let shards = self.shards.get().ok_or("the cluster map is not known yet")?;
         let mut lineage = Lineage::of(directory);
         while let Some(here) = lineage.missing() {
             let stat = pb::shard_request::Op::Stat(pb::Stat { inode: here.0, at: 0 });
-            let found = match shards.call(here.shard(), stat, PLACE_LIFETIME).await? {
+            let found = match shards.call(here.shard(), stat, QUOTA_CACHE_TTL).await? {
                 Ok(pb::shard_reply::Result::Stat(stat)) => stat.attributes.unwrap_or_default(),
                 _ => return Err(format!("the quota of directory {here} cannot be read")),
             };

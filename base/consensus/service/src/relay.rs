@@ -37,7 +37,7 @@ const WAITING_BYTES_MAX: usize = 64 << 20;
 const REQUEST_BYTES_MIN: usize = 16 << 10;
 /// Timeout for the leader's reply. It exceeds the time that any leader takes: the coordinator replies "in
 /// progress" after 10 s.
-const ANSWER_MAX: Duration = Duration::from_secs(15);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(15);
 /// How often a waiting request checks whether the leader has changed.
 const LEADER_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum number of cached connections. At this limit the cache is cleared, so that connections to removed
@@ -85,12 +85,18 @@ pub struct Relay {
     /// The kind of the store, for metrics.
     kind: &'static str,
     channels: Mutex<BTreeMap<String, Channel>>,
-    room: Semaphore,
+    capacity: Semaphore,
 }
 
 impl Relay {
     pub(crate) fn new(consensus: Handle, secret: Secret, kind: &'static str) -> Relay {
-        Relay { consensus, secret, kind, channels: Mutex::default(), room: Semaphore::new(WAITING_BYTES_MAX) }
+        Relay {
+            consensus,
+            secret,
+            kind,
+            channels: Mutex::default(),
+            capacity: Semaphore::new(WAITING_BYTES_MAX),
+        }
     }
 
     /// Handles a request locally with `here`, or forwards it if only the leader can handle it and the client
@@ -118,7 +124,7 @@ impl Relay {
             let pass = shown.or(own).unwrap_or(AsciiMetadataValue::from_static(NO_PASS));
             let passed = tokio::select! {
                 passed = self.send(relay::onward(&request), &address, pass) => passed,
-                () = self.given_up(group, leader) => Err(Status::unavailable("no answer of a leader")),
+                () = self.leader_lost(group, leader) => Err(Status::unavailable("no answer of a leader")),
             };
             let outcome = if passed.is_ok() { "ok" } else { "error" };
             metrics::counter!("eggs_passed_on_total", "kind" => self.kind, "outcome" => outcome).increment(1);
@@ -155,9 +161,10 @@ impl Relay {
     ) -> Result<R::Reply, Status> {
         let bytes = u32::try_from(request.encoded_len().max(REQUEST_BYTES_MIN)).unwrap_or(u32::MAX);
         // Long polls leave half of the capacity to other requests, such as lease renewals.
-        let may_wait = !request.is_kept() || self.room.available_permits() > WAITING_BYTES_MAX / 2;
-        let room = self.room.try_acquire_many(bytes).ok().filter(|_| may_wait);
-        let _room = room.ok_or_else(|| Status::resource_exhausted("too many requests wait for leaders"))?;
+        let may_wait = !request.is_kept() || self.capacity.available_permits() > WAITING_BYTES_MAX / 2;
+        let capacity = self.capacity.try_acquire_many(bytes).ok().filter(|_| may_wait);
+        let _room =
+            capacity.ok_or_else(|| Status::resource_exhausted("too many requests wait for leaders"))?;
         let mut request = Request::new(request);
         pass.set_sensitive(true);
         request.metadata_mut().insert(AUTHORIZATION, pass);
@@ -167,13 +174,13 @@ impl Relay {
     /// Completes when the leader has been replaced or `REPLY_TIMEOUT` has passed, so that waiting for its
     /// reply is pointless. A crashed host just stops responding, and its successor is elected long before the
     /// connection times out.
-    async fn given_up(&self, group: GroupId, leader: StoreId) {
+    async fn leader_lost(&self, group: GroupId, leader: StoreId) {
         let replaced = async {
             while self.consensus.followed(group).is_some_and(|(now, _)| now == leader) {
                 tokio::time::sleep(LEADER_INTERVAL).await;
             }
         };
-        let _ = tokio::time::timeout(ANSWER_MAX, replaced).await;
+        let _ = tokio::time::timeout(REPLY_TIMEOUT, replaced).await;
     }
 
     fn channel(&self, address: &str) -> Result<Channel, Status> {

@@ -17,7 +17,7 @@ use eggs_proto::pb::shard_reply::Result as Answer;
 use eggs_proto::pb::shard_request::Op;
 use eggs_proto::pb::shard_service_client::ShardServiceClient;
 use eggs_proto::{ClusterId, ShardId, Time, pb};
-use eggs_wire::{Asker, Calls, Channel, Patience, RequestLimits, reason};
+use eggs_wire::{AdaptiveHedging, Asker, Calls, Channel, RequestLimits, reason};
 use eggs_wire_core::ask::{Link as _, Outcome};
 use eggs_wire_core::leaders::{Leaders, Target};
 use eggs_wire_core::replies;
@@ -39,12 +39,12 @@ pub struct ShardClient {
     cluster: ClusterId,
     secret: Secret,
     asker: Arc<Asker>,
-    patience: Arc<Patience>,
-    known: Arc<Mutex<Known>>,
+    patience: Arc<AdaptiveHedging>,
+    known: Arc<Mutex<ShardConnections>>,
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct ShardConnections {
     /// The most recent cluster map that was applied.
     map: Arc<pb::ClusterMapReply>,
     /// One connection for each address, shared by its shards.
@@ -54,7 +54,7 @@ struct Known {
 impl ShardClient {
     pub fn new(map: MapWatch, clock: Handle, cluster: ClusterId, secret: Secret) -> Self {
         let asker = Arc::new(Asker::new(Leaders::new(&[], 0)));
-        let patience = Arc::new(Patience::new(HEDGE_AFTER));
+        let patience = Arc::new(AdaptiveHedging::new(HEDGE_AFTER));
         ShardClient { map, clock, cluster, secret, asker, patience, known: Arc::default() }
     }
 
@@ -116,7 +116,7 @@ impl ShardClient {
     }
 
     /// Locks the cached state, after updating it from the latest cluster map.
-    fn known(&self) -> MutexGuard<'_, Known> {
+    fn known(&self) -> MutexGuard<'_, ShardConnections> {
         let map = self.map.get();
         let mut known = self.known.lock();
         if !Arc::ptr_eq(&known.map, &map) {
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_host_without_the_stream_answers_each_step_alone() {
+    async fn steps_use_unary_calls_if_host_has_no_stream() {
         let listener = server::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let host = ShardHost::new(channel::connect(&address, None).unwrap());

@@ -111,7 +111,7 @@ pub struct Store {
     /// Distinguishes this run of the process from earlier ones.
     boot: u64,
     /// Triggers a heartbeat, because the leader or the members of a group have changed.
-    news: Arc<Notify>,
+    heartbeat_trigger: Arc<Notify>,
     /// The progress marker of membership changes at the last heartbeat, and the number of consecutive
     /// heartbeats for which it has not changed.
     changing: Mutex<(Option<u64>, u32)>,
@@ -144,8 +144,8 @@ impl Store {
         Of: Fn(GroupId) -> Option<M> + Clone + Send + 'static,
         On: FnMut(Event<M::Effect>) + Clone + Send + 'static,
     {
-        let news = Arc::new(Notify::new());
-        let (told, mut on_event) = (Arc::clone(&news), on_event);
+        let heartbeat_trigger = Arc::new(Notify::new());
+        let (told, mut on_event) = (Arc::clone(&heartbeat_trigger), on_event);
         let on_event = move |event: Event<M::Effect>| {
             if matches!(event, Event::Role(..)) {
                 told.notify_one();
@@ -162,10 +162,11 @@ impl Store {
         let may_start_empty = || match &shuckle[..] {
             // This is a registry without peers, or `eggsctl up` on a single host, so no other store can have
             // a copy.
-            [_] if kind == pb::StoreKind::StoreShuckle || is_of_up(&data) => Err(others::NO_OTHER.to_owned()),
-            _ => {
-                tokio::runtime::Handle::current().block_on(others::have_it(store, &shuckle, &secret, cluster))
+            [_] if kind == pb::StoreKind::StoreShuckle || is_run_by_up(&data) => {
+                Err(others::NO_OTHER.to_owned())
             }
+            _ => tokio::runtime::Handle::current()
+                .block_on(others::wait_for_other_replicas(store, &shuckle, &secret, cluster)),
         };
         let options = StoreOptions { name, read_lease, snapshot_bytes_per_second };
         let (handle, runner) = start(&mut directory, &options, may_start_empty, machine_of, on_event)?;
@@ -191,7 +192,7 @@ impl Store {
             handle,
             runner,
             boot,
-            news,
+            heartbeat_trigger,
             changing: Mutex::default(),
         })
     }
@@ -315,7 +316,7 @@ impl Store {
                 async { self.report(advertised, reported.await, &joined.map).await }
             };
             let registered = || tracing::info!(store = %self.handle.store(), host = self.host, "registered");
-            let heartbeat = joined.registry.beat(report, registered, answered, &self.news, stop);
+            let heartbeat = joined.registry.beat(report, registered, answered, &self.heartbeat_trigger, stop);
             tokio::select! {
                 result = heartbeat => result?,
                 () = self.follow(joined.map.clone()) => {}
@@ -360,7 +361,7 @@ impl Store {
         let closed = self.directory.lock().close_below(level::of_cluster(map));
         match closed {
             Ok(false) => {}
-            Ok(true) => self.news.notify_one(),
+            Ok(true) => self.heartbeat_trigger.notify_one(),
             Err(error) => tracing::warn!(%error, "the cluster cannot use what is new in this version yet"),
         }
     }
@@ -388,7 +389,7 @@ impl Store {
         let mut last = self.changing.lock();
         *last = if mark == last.0 { (mark, last.1.saturating_add(1)) } else { (mark, 0) };
         if mark.is_some() && last.1 < EAGER_BEATS {
-            self.news.notify_one();
+            self.heartbeat_trigger.notify_one();
         }
         drop(last);
         let clock_offset = self.handle.clock_offset();
@@ -481,7 +482,7 @@ fn changing(led: &[pb::LedGroup], map: &pb::ClusterMapReply) -> Option<u64> {
 
 /// Returns whether a running `eggsctl up` owns this store. If so, its list of registries includes those of
 /// all other hosts, so a single entry means a single host.
-fn is_of_up(store: &Path) -> bool {
+fn is_run_by_up(store: &Path) -> bool {
     store.parent().is_some_and(|above| {
         DataDirectory::peek(above, "embedded").is_ok_and(|cluster| cluster.is_some())
             && Lock::take(above).is_err()
@@ -515,7 +516,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn members_that_are_as_wanted_are_at_rest() {
+    fn progress_marker_is_none_when_members_are_as_wanted() {
         let place = pb::GroupPlace { group: 1, conf_index: 4, wanted: vec![1, 2], ..Default::default() };
         let map = pb::ClusterMapReply { groups: vec![place], ..Default::default() };
         let led = pb::LedGroup { group: 1, conf_index: 4, voters: vec![2, 1], ..Default::default() };

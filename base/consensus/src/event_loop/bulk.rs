@@ -10,8 +10,8 @@ use eggs_consensus_core::GroupId;
 
 /// Maximum number of bulk writes in flight (proposed but not yet answered), per core and per group. More than
 /// one is allowed, so that the next write is replicated while the previous one is applied.
-const FLYING_PER_CORE: usize = 4;
-const FLYING_PER_GROUP: usize = 4;
+const IN_FLIGHT_PER_CORE: usize = 4;
+const IN_FLIGHT_PER_GROUP: usize = 4;
 /// Maximum time that a write waits in the queue. It is then rejected, so that its caller does not mistake the
 /// lack of a reply for a failure.
 const WAIT_MAX: Duration = Duration::from_secs(2);
@@ -23,23 +23,23 @@ const REPEATED_WITHIN: Duration = Duration::from_secs(30);
 /// Maximum number of queued writes. Further writes are rejected immediately.
 const WAITING_MAX: usize = 1024;
 
-pub(super) struct Bulk<W> {
-    flying_max: usize,
+pub(super) struct BulkWriteQueue<W> {
+    in_flight_max: usize,
     waiting: VecDeque<(Instant, GroupId, W)>,
-    flying: BTreeMap<GroupId, usize>,
+    in_flight: BTreeMap<GroupId, usize>,
     /// When a write last completed, or when the first write arrived after an idle period.
     progress_at: Instant,
     /// When a write was last rejected for having waited too long.
     overdue_at: Option<Instant>,
 }
 
-impl<W> Bulk<W> {
+impl<W> BulkWriteQueue<W> {
     pub(super) fn new(cores: usize, now: Instant) -> Self {
-        let flying_max = FLYING_PER_CORE * cores;
-        Bulk {
-            flying_max,
+        let in_flight_max = IN_FLIGHT_PER_CORE * cores;
+        BulkWriteQueue {
+            in_flight_max,
             waiting: VecDeque::new(),
-            flying: BTreeMap::new(),
+            in_flight: BTreeMap::new(),
             progress_at: now,
             overdue_at: None,
         }
@@ -53,7 +53,7 @@ impl<W> Bulk<W> {
         // A retry does not count as progress. Otherwise the only writer of a stuck store would be told to
         // wait forever.
         let may_be_repeated = self.overdue_at.is_some_and(|at| now < at + REPEATED_WITHIN);
-        if self.waiting.is_empty() && self.flying.is_empty() && !may_be_repeated {
+        if self.waiting.is_empty() && self.in_flight.is_empty() && !may_be_repeated {
             self.progress_at = now;
         }
         self.waiting.push_back((now, group, write));
@@ -63,11 +63,12 @@ impl<W> Bulk<W> {
     /// Returns the queue index of the first write that may be proposed now. Skips groups for which
     /// `is_behind` returns true, because they must catch up first.
     fn position(&self, is_behind: impl Fn(GroupId) -> bool) -> Option<usize> {
-        if self.waiting.is_empty() || self.flying.values().sum::<usize>() >= self.flying_max {
+        if self.waiting.is_empty() || self.in_flight.values().sum::<usize>() >= self.in_flight_max {
             return None;
         }
-        let has_room = |group| self.flying.get(&group).is_none_or(|&flying| flying < FLYING_PER_GROUP);
-        self.waiting.iter().position(|&(_, group, _)| has_room(group) && !is_behind(group))
+        let has_capacity =
+            |group| self.in_flight.get(&group).is_none_or(|&in_flight| in_flight < IN_FLIGHT_PER_GROUP);
+        self.waiting.iter().position(|&(_, group, _)| has_capacity(group) && !is_behind(group))
     }
 
     pub(super) fn has_next(&self, is_behind: impl Fn(GroupId) -> bool) -> bool {
@@ -79,13 +80,13 @@ impl<W> Bulk<W> {
     }
 
     pub(super) fn proposed(&mut self, group: GroupId) {
-        *self.flying.entry(group).or_default() += 1;
+        *self.in_flight.entry(group).or_default() += 1;
     }
 
     pub(super) fn answered(&mut self, group: GroupId, now: Instant) {
         self.progress_at = now;
-        let flying = self.flying.remove(&group).filter(|&flying| flying > 1);
-        self.flying.extend(flying.map(|flying| (group, flying - 1)));
+        let in_flight = self.in_flight.remove(&group).filter(|&in_flight| in_flight > 1);
+        self.in_flight.extend(in_flight.map(|in_flight| (group, in_flight - 1)));
     }
 
     /// Returns when the oldest queued write becomes overdue.
@@ -104,7 +105,7 @@ impl<W> Bulk<W> {
     }
 
     pub(super) fn take_all(&mut self) -> Vec<W> {
-        self.flying.clear();
+        self.in_flight.clear();
         self.waiting.drain(..).map(|(.., write)| write).collect()
     }
 }
@@ -114,9 +115,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_write_that_is_repeated_in_vain_finds_the_store_stuck() {
+    fn retries_without_progress_mark_the_store_as_stuck() {
         let began = Instant::now();
-        let mut bulk = Bulk::new(2, began);
+        let mut bulk = BulkWriteQueue::new(2, began);
         let mut now = began;
         while now < began + STUCK_AFTER {
             assert!(!bulk.is_stuck(now));
@@ -131,13 +132,13 @@ mod tests {
     }
 
     #[test]
-    fn a_group_that_is_full_or_behind_does_not_hold_up_others() {
+    fn full_or_lagging_group_does_not_block_other_groups() {
         let now = Instant::now();
-        let mut bulk = Bulk::new(2, now);
+        let mut bulk = BulkWriteQueue::new(2, now);
         for group in [1, 1, 1, 1, 1, 2, 3, 3, 3, 4, 4].map(GroupId) {
             bulk.push(group, group, now).unwrap();
         }
-        let take = |bulk: &mut Bulk<GroupId>| {
+        let take = |bulk: &mut BulkWriteQueue<GroupId>| {
             let next = || bulk.next(|group| group == GroupId(2)).inspect(|&group| bulk.proposed(group));
             std::iter::from_fn(next).map(|group| group.0).collect::<Vec<_>>()
         };

@@ -6,7 +6,7 @@
 use parking_lot::Mutex;
 
 use super::EventLoop;
-use crate::message::Message;
+use crate::message::InboxRequest;
 
 /// The parked state of the consensus thread. Empty while the thread is awake. Reads change nothing, so the
 /// state remains valid even if a read panics.
@@ -29,7 +29,7 @@ impl IdleState {
 
     /// Runs a read on the caller's thread, and returns whether the consensus thread must be woken. Returns
     /// the request as an error if the consensus thread is awake or another caller is reading.
-    pub(crate) fn read(&self, request: Message) -> Result<bool, Message> {
+    pub(crate) fn read(&self, request: InboxRequest) -> Result<bool, InboxRequest> {
         match self.0.try_lock().as_deref_mut() {
             Some(Some(event_loop)) => Ok(event_loop.read_while_idle(request)),
             Some(None) | None => Err(request),

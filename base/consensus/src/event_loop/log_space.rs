@@ -17,9 +17,9 @@ use std::time::{Duration, Instant};
 
 use eggs_consensus_core::space::{Freeing, Remedy};
 
-use crate::labels::Labels;
+use crate::labels::StoreLabels;
 use crate::open::FileReplicas;
-use crate::space::{Space, bytes_below};
+use crate::space::{StoreSpace, bytes_below};
 use crate::state_files;
 
 /// The log's limit is at least the total snapshot size divided by this number. The log then has about a
@@ -40,24 +40,24 @@ const HELD_LIMITS: u64 = 4;
 /// been written. The previous run may have ended before shortening was due.
 const SHORTEN_AFTER: Duration = Duration::from_secs(60);
 /// Minimum interval between checks of the free space and the log size. The checks run before a turn.
-const LOOK_INTERVAL: Duration = Duration::from_millis(20);
+const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// Delay after a write before the store's files are measured. Also the interval between measurements while
 /// space is being freed.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) struct LogSpace {
-    space: Arc<Space>,
+    space: Arc<StoreSpace>,
     freeing: Freeing,
     /// Total size of the snapshots at the last measurement.
     snapshot_bytes: u64,
-    looked: Instant,
+    checked_at: Instant,
     /// When the files were last measured, and the value of [`changes`] at that time. The value is `None` if
     /// another measurement is needed even without changes.
     measured: (Instant, Option<u64>),
     purging: Option<JoinHandle<()>>,
     /// The peak number of bytes held for backups since the last purge. The log files may still contain that
     /// much.
-    held_most: u64,
+    held_peak: u64,
     /// The number of bytes written, and the value of [`cuts`], at the last purge.
     purged_at: (u64, u64),
     started: Instant,
@@ -77,15 +77,15 @@ fn changes(replicas: &FileReplicas) -> u64 {
 }
 
 impl LogSpace {
-    pub(crate) fn new(space: Arc<Space>) -> Self {
+    pub(crate) fn new(space: Arc<StoreSpace>) -> Self {
         LogSpace {
             space,
             freeing: Freeing::default(),
             snapshot_bytes: 0,
-            looked: Instant::now(),
+            checked_at: Instant::now(),
             measured: (Instant::now(), None),
             purging: None,
-            held_most: 0,
+            held_peak: 0,
             purged_at: (0, 0),
             started: Instant::now(),
             shortened_at: None,
@@ -96,7 +96,7 @@ impl LogSpace {
         &self.space.directory
     }
 
-    pub(crate) fn record_metrics(&self, labels: &Labels) {
+    pub(crate) fn record_metrics(&self, labels: &StoreLabels) {
         self.space.record_metrics(labels);
     }
 
@@ -105,7 +105,7 @@ impl LogSpace {
     pub(crate) fn due(&self, replicas: &FileReplicas, now: Duration) -> Option<Instant> {
         let release = replicas
             .held_until()
-            .map(|at| (Instant::now() + at.saturating_sub(now)).max(self.looked + LOOK_INTERVAL));
+            .map(|at| (Instant::now() + at.saturating_sub(now)).max(self.checked_at + CHECK_INTERVAL));
         self.measure_at(replicas).into_iter().chain(release).min()
     }
 
@@ -116,18 +116,18 @@ impl LogSpace {
     /// Checks the free space and the log size, and frees space if needed. Call this before each turn and at
     /// the time that `due` returns. `now` is the monotonic time of the replicas. Returns whether the state
     /// must be rebuilt.
-    pub(crate) fn look(&mut self, replicas: &mut FileReplicas, name: &str, now: Duration) -> bool {
+    pub(crate) fn check(&mut self, replicas: &mut FileReplicas, name: &str, now: Duration) -> bool {
         let is_due = self.measure_at(replicas).is_some_and(|at| at <= Instant::now());
-        if !is_due && self.looked.elapsed() < LOOK_INTERVAL {
+        if !is_due && self.checked_at.elapsed() < CHECK_INTERVAL {
             return false;
         }
-        self.looked = Instant::now();
+        self.checked_at = Instant::now();
         if self.purging.take_if(|purging| purging.is_finished()).is_some() {
-            self.held_most = 0;
+            self.held_peak = 0;
         }
-        let disk = if is_due { self.space.measure() } else { self.space.look() };
+        let disk = if is_due { self.space.measure() } else { self.space.check() };
         if is_due {
-            self.measured = (self.looked, Some(changes(replicas)));
+            self.measured = (self.checked_at, Some(changes(replicas)));
             self.snapshot_bytes = replicas.needs().snapshot_bytes;
         }
         if replicas.starting() > 0 {
@@ -141,11 +141,11 @@ impl LogSpace {
         // Set the hold limit before applying remedies, which do not expect to rewrite held entries.
         replicas.hold_at_most(if is_freeing { 0 } else { HELD_LIMITS * limit }, now);
         let held = replicas.held_bytes();
-        self.held_most = self.held_most.max(held);
+        self.held_peak = self.held_peak.max(held);
         self.measured.1.take_if(|_| is_freeing || self.space.is_full() || self.purging.is_some());
         let (appended, log) = replicas.log().bytes();
         if is_due && self.purging.is_none() {
-            state_files::make_room(&self.space);
+            state_files::remove_damaged_if_low_on_space(&self.space);
             let state = if is_freeing { bytes_below(&self.space.directory.join("state")) } else { 0 };
             match self.freeing.next(disk, replicas.needs(), log, state) {
                 Some(Remedy::RenewSnapshots) => _ = replicas.renew_snapshots(),
@@ -161,7 +161,7 @@ impl LogSpace {
         let (since, cut) = self.shortened_at.unwrap_or_default();
         let cutting = truncations < cut && written - since < WAIT_FOR_CUTS * limit;
         let soon = self.shortened_at.is_none() && self.started.elapsed() >= SHORTEN_AFTER;
-        let times = log.saturating_sub(self.held_most) / limit;
+        let times = log.saturating_sub(self.held_peak) / limit;
         if times > 0 && !cutting && (soon || written - since >= limit / 4) {
             self.shortened_at = Some((written, truncations + replicas.shorten_logs(times)));
         }

@@ -27,20 +27,20 @@ const HELD_MAX: usize = 9;
 /// unresponsive after seven.
 const LATE_AFTER: Duration = TICK.saturating_mul(4);
 
-pub(super) struct Patience {
+pub(super) struct TickThrottle {
     runtime: Handle,
     ticks_left: usize,
     held: usize,
     /// When the last message of each peer arrived. A peer is removed once it is late.
-    heard_at: BTreeMap<StoreId, Instant>,
+    last_message_at: BTreeMap<StoreId, Instant>,
     /// A task that was spawned at the last tick, and yields as often as a message round trip does. If it has
     /// not finished, the runtime is lagging.
     probe: Option<JoinHandle<()>>,
 }
 
-impl Patience {
+impl TickThrottle {
     pub(super) fn new(runtime: Handle) -> Self {
-        Patience { runtime, ticks_left: 0, held: 0, heard_at: BTreeMap::new(), probe: None }
+        TickThrottle { runtime, ticks_left: 0, held: 0, last_message_at: BTreeMap::new(), probe: None }
     }
 
     pub(super) fn note_role(&mut self, role: Role) {
@@ -49,15 +49,15 @@ impl Patience {
         }
     }
 
-    pub(super) fn note_mail(&mut self, from: StoreId, came: Instant) {
-        self.heard_at.insert(from, came);
+    pub(super) fn note_mail(&mut self, from: StoreId, arrived_at: Instant) {
+        self.last_message_at.insert(from, arrived_at);
     }
 
     /// Returns whether a tick that is due should be delivered, rather than held back.
     pub(super) fn lets_tick_pass(&mut self, now: Instant) -> bool {
-        let peers = self.heard_at.len();
-        self.heard_at.retain(|_, came| now.saturating_duration_since(*came) < LATE_AFTER);
-        if self.heard_at.len() < peers {
+        let peers = self.last_message_at.len();
+        self.last_message_at.retain(|_, arrived_at| now.saturating_duration_since(*arrived_at) < LATE_AFTER);
+        if self.last_message_at.len() < peers {
             self.ticks_left = PATIENT_TICKS;
         }
         let is_behind = self.probe.as_ref().is_some_and(|probe| !probe.is_finished());
@@ -86,9 +86,9 @@ mod tests {
     fn ticks_wait_for_the_runtime_after_an_election() {
         // This runtime runs tasks only inside `block_on`.
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-        let mut patience = Patience::new(runtime.handle().clone());
+        let mut patience = TickThrottle::new(runtime.handle().clone());
         let ticks =
-            |patience: &mut Patience| (0..10).filter(|_| patience.lets_tick_pass(Instant::now())).count();
+            |patience: &mut TickThrottle| (0..10).filter(|_| patience.lets_tick_pass(Instant::now())).count();
         patience.note_role(Role::Follower { leader: Some(StoreId(7)) });
         assert_eq!(ticks(&mut patience), 10);
 
@@ -107,16 +107,17 @@ mod tests {
     #[test]
     fn ticks_wait_for_the_runtime_when_a_heartbeat_is_late() {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-        let mut patience = Patience::new(runtime.handle().clone());
-        let came = Instant::now();
-        patience.note_mail(StoreId(7), came);
-        let passed = (1..=6).map(|tick| patience.lets_tick_pass(came + TICK * tick)).collect::<Vec<_>>();
+        let mut patience = TickThrottle::new(runtime.handle().clone());
+        let arrived_at = Instant::now();
+        patience.note_mail(StoreId(7), arrived_at);
+        let passed =
+            (1..=6).map(|tick| patience.lets_tick_pass(arrived_at + TICK * tick)).collect::<Vec<_>>();
         assert_eq!(passed, [true, true, true, true, false, false]);
 
         // While the runtime keeps up, a dead peer does not cause ticks to be held back.
         for tick in 7..=20 {
             runtime.block_on(patience.probe.as_mut().unwrap()).unwrap();
-            assert!(patience.lets_tick_pass(came + TICK * tick));
+            assert!(patience.lets_tick_pass(arrived_at + TICK * tick));
         }
     }
 }

@@ -9,48 +9,52 @@ use eggs_machine::Table;
 
 use super::EventLoop;
 use crate::clock::Uptime;
-use crate::crew::{self, CROWD};
+use crate::crew::{self, PARALLEL_OPS_MIN};
 use crate::error::ConsensusError;
 use crate::open::FileReplicas;
-use crate::reads::Reading;
-use crate::shared::Shared;
-use crate::sled_state::View;
-use crate::views::{Kept, Look, Views};
+use crate::reads::ReplicaRead;
+use crate::shared::SharedStoreState;
+use crate::sled_state::GroupView;
+use crate::views::{GroupTables, KeptView, Views};
 
 /// A read, and the groups that must be confirmed before it runs.
-pub(super) type NewRead = (Waiting<Box<dyn Reading>>, Vec<GroupId>);
+pub(super) type NewRead = (Waiting<Box<dyn ReplicaRead>>, Vec<GroupId>);
 
 /// The groups of this store, as reads see them.
-struct Groups<'a> {
+struct ReadableGroups<'a> {
     replicas: &'a mut FileReplicas,
-    shared: &'a Shared,
+    shared: &'a SharedStoreState,
     uptime: Uptime,
 }
 
-impl Readable<Box<dyn Reading>> for Groups<'_> {
+impl Readable<Box<dyn ReplicaRead>> for ReadableGroups<'_> {
     fn confirm(&mut self, group: GroupId) -> Result<Grant, ProposeError> {
         self.replicas.read(group, Now { monotonic: self.uptime.elapsed(), wall: self.shared.clock.date() })
     }
 
-    fn run(&mut self, reading: &mut Box<dyn Reading>) -> BTreeSet<GroupId> {
+    fn run(&mut self, reading: &mut Box<dyn ReplicaRead>) -> BTreeSet<GroupId> {
         run(reading, &*self.replicas, self.shared)
     }
 
-    fn run_all(&mut self, readings: Vec<&mut Box<dyn Reading>>) -> Vec<BTreeSet<GroupId>> {
+    fn run_all(&mut self, readings: Vec<&mut Box<dyn ReplicaRead>>) -> Vec<BTreeSet<GroupId>> {
         // In a store with only one group, parallel reads would just contend for that group's locks.
-        if readings.len() < CROWD || self.replicas.groups().nth(1).is_none() {
+        if readings.len() < PARALLEL_OPS_MIN || self.replicas.groups().nth(1).is_none() {
             return readings.into_iter().map(|reading| self.run(reading)).collect();
         }
         let tables = Tables::of(self.replicas);
         let shared = self.shared;
-        crew::share(readings, |reading| run(reading, &tables, shared))
+        crew::map_parallel(readings, |reading| run(reading, &tables, shared))
     }
 }
 
-fn run(reading: &mut Box<dyn Reading>, look: &dyn Look, shared: &Shared) -> BTreeSet<GroupId> {
+fn run(
+    reading: &mut Box<dyn ReplicaRead>,
+    look: &dyn GroupTables,
+    shared: &SharedStoreState,
+) -> BTreeSet<GroupId> {
     let views = Views::new(look);
     reading.run(&views, shared.clock.now());
-    views.asked.into_inner()
+    views.accessed.into_inner()
 }
 
 /// The parts of the replicas that reads need. Unlike the replicas themselves, these can be shared between
@@ -58,7 +62,7 @@ fn run(reading: &mut Box<dyn Reading>, look: &dyn Look, shared: &Shared) -> BTre
 struct Tables<'a>(BTreeMap<GroupId, GroupTable<'a>>);
 
 struct GroupTable<'a> {
-    view: Option<&'a View>,
+    view: Option<&'a GroupView>,
     is_led: bool,
     is_idle: bool,
 }
@@ -74,7 +78,7 @@ impl<'a> Tables<'a> {
     }
 }
 
-impl Look for Tables<'_> {
+impl GroupTables for Tables<'_> {
     fn led(&self, group: GroupId) -> Option<&dyn Table> {
         Some(self.0.get(&group).filter(|table| table.is_led)?.view?)
     }
@@ -87,22 +91,23 @@ impl Look for Tables<'_> {
         self.0.get(&group).is_some_and(|table| table.is_idle)
     }
 
-    fn keep(&self, group: GroupId) -> Option<Kept> {
+    fn keep(&self, group: GroupId) -> Option<KeptView> {
         let table = self.0.get(&group)?;
-        Some(Kept::new(group, table.view?.clone(), table.is_led))
+        Some(KeptView::new(group, table.view?.clone(), table.is_led))
     }
 }
 
 impl EventLoop {
     /// Runs and answers the reads that do not have to wait for a confirmation.
-    pub(super) fn go_on(&mut self, reads: Vec<NewRead>) {
-        let mut here = Groups { replicas: &mut self.replicas, shared: &self.shared, uptime: self.uptime };
+    pub(super) fn run_reads(&mut self, reads: Vec<NewRead>) {
+        let mut here =
+            ReadableGroups { replicas: &mut self.replicas, shared: &self.shared, uptime: self.uptime };
         for ended in self.reads.go_on_together(reads, &mut here) {
             self.finish(ended);
         }
     }
 
-    pub(super) fn finish(&self, ended: Ended<Box<dyn Reading>>) {
+    pub(super) fn finish(&self, ended: Ended<Box<dyn ReplicaRead>>) {
         ended.read.finish(ended.result.map_err(|why| match why {
             Unconfirmed::Busy => ConsensusError::Busy,
             Unconfirmed::NotLeader(group) => self.not_leader(group),

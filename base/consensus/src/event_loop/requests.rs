@@ -9,7 +9,7 @@ use eggs_consensus_core::reads::Waiting;
 use super::EventLoop;
 use super::reads::NewRead;
 use crate::error::ConsensusError;
-use crate::message::{Message, Write};
+use crate::message::{InboxRequest, PendingWrite};
 use crate::reads::READS_MAX;
 use crate::views::Views;
 
@@ -25,9 +25,9 @@ const EARLY_MAX: usize = 4096;
 /// The reads and small writes of a turn. None of them has been answered yet, so they may take effect in any
 /// order.
 #[derive(Default)]
-struct Gathered {
+struct TurnRequests {
     reads: Vec<NewRead>,
-    writes: Vec<Write>,
+    writes: Vec<PendingWrite>,
 }
 
 impl EventLoop {
@@ -49,12 +49,12 @@ impl EventLoop {
         }
         let now = Instant::now();
         while let Some(write) = self.bulk.take_overdue(now) {
-            self.turn_away(write, now);
+            self.reject_bulk_write(write, now);
         }
         bytes > 0
     }
 
-    fn turn_away(&self, write: Write, now: Instant) {
+    fn reject_bulk_write(&self, write: PendingWrite, now: Instant) {
         let error = match self.replicas.view(write.group) {
             None => self.not_leader(write.group),
             Some(_) if self.bulk.is_stuck(now) => self.busy(),
@@ -63,16 +63,16 @@ impl EventLoop {
         let _ = write.answer.send(Err(error));
     }
 
-    pub(super) fn take(&mut self, requests: impl IntoIterator<Item = Message>) {
-        let mut gathered = Gathered::default();
+    pub(super) fn take(&mut self, requests: impl IntoIterator<Item = InboxRequest>) {
+        let mut gathered = TurnRequests::default();
         for request in requests {
             self.handle_or_gather(request, &mut gathered);
         }
-        self.go_on(gathered.reads);
+        self.run_reads(gathered.reads);
         self.offer(gathered.writes);
     }
 
-    fn handle_or_gather(&mut self, message: Message, gathered: &mut Gathered) {
+    fn handle_or_gather(&mut self, message: InboxRequest, gathered: &mut TurnRequests) {
         if let Some(group) = message.group().filter(|&group| self.must_wait_for(group)) {
             if message.is_urgent() {
                 self.replicas.start_first(group);
@@ -80,24 +80,26 @@ impl EventLoop {
             return self.early.push((group, message));
         }
         match message {
-            Message::Write(write) if write.is_bulk && self.replicas.view(write.group).is_some() => {
+            InboxRequest::Write(write) if write.is_bulk && self.replicas.view(write.group).is_some() => {
                 let now = Instant::now();
                 if let Err(write) = self.bulk.push(write.group, write, now) {
-                    self.turn_away(write, now);
+                    self.reject_bulk_write(write, now);
                 }
             }
-            Message::Write(write) => gathered.writes.push(write),
-            Message::Read { reading, .. } if self.reads.len() + gathered.reads.len() >= READS_MAX => {
+            InboxRequest::Write(write) => gathered.writes.push(write),
+            InboxRequest::Read { reading, .. } if self.reads.len() + gathered.reads.len() >= READS_MAX => {
                 reading.finish(Err(self.busy()));
             }
-            Message::Read { groups, reading, .. } => gathered.reads.push((Waiting::new(reading), groups)),
-            Message::ReadLog { group, op, answer } => self.read_log(group, *op, answer),
-            Message::Local(read) => read(&Views::new(&self.replicas), self.shared.clock.now()),
-            Message::Status(answer) => {
+            InboxRequest::Read { groups, reading, .. } => {
+                gathered.reads.push((Waiting::new(reading), groups))
+            }
+            InboxRequest::ReadLog { group, op, answer } => self.read_log(group, *op, answer),
+            InboxRequest::Local(read) => read(&Views::new(&self.replicas), self.shared.clock.now()),
+            InboxRequest::Status(answer) => {
                 let _ =
                     answer.send(self.replicas.groups().filter_map(|id| self.replicas.status(id)).collect());
             }
-            Message::Snapshot(group) => self.replicas.request_snapshot(group),
+            InboxRequest::Snapshot(group) => self.replicas.request_snapshot(group),
         }
     }
 

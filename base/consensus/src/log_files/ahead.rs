@@ -84,7 +84,7 @@ mod tests {
 
     /// Reads one group at a time, as happens at startup and on a leader whose follower was offline.
     #[test]
-    fn groups_that_were_written_together_are_read_apart() {
+    fn reading_one_group_does_not_read_other_groups_entries() {
         const TURNS: u64 = 4;
         let groups = || (0..256).map(GroupId);
         let data = noise(256 << 15);
@@ -118,7 +118,7 @@ mod tests {
 
     /// After a power loss, any subset of the unsynced pages may survive.
     #[test]
-    fn a_torn_write_leaves_nothing_but_appended_entries() {
+    fn torn_write_leaves_only_appended_entries() {
         let directory = tempfile::tempdir().unwrap();
         let [path, mark] =
             ["log/0000000000000001.raftlog", "log.written"].map(|name| directory.path().join(name));

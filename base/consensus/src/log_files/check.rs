@@ -51,12 +51,12 @@ pub(crate) fn regions(files: &[PathBuf]) -> BTreeSet<u64> {
 }
 
 /// The remains of a write that was torn by a crash, after the intact records of the newest file.
-pub(crate) struct Torn {
+pub(crate) struct TornWrite {
     path: PathBuf,
     at: u64,
 }
 
-impl Torn {
+impl TornWrite {
     /// Truncates the file at the torn write. raft-engine verifies only the entries of the last record, so it
     /// would keep a torn record that is followed by intact ones. The next write makes the truncation durable.
     pub(crate) fn cut(self) -> Result<(), ConsensusError> {
@@ -68,7 +68,10 @@ impl Torn {
 /// Reads and syncs every file in `DIR/log` except the `stale` ones, so that data that a killed process wrote
 /// but did not sync counts as written from now on. Returns where the log ends, and the torn write that
 /// follows the end, if any.
-pub(crate) fn verify(directory: &Path, stale: &[PathBuf]) -> Result<(End, Option<Torn>), ConsensusError> {
+pub(crate) fn verify(
+    directory: &Path,
+    stale: &[PathBuf],
+) -> Result<(End, Option<TornWrite>), ConsensusError> {
     let log = &directory.join("log");
     let mut end = End::default();
     let mut torn = None;
@@ -95,7 +98,7 @@ pub(crate) fn verify(directory: &Path, stale: &[PathBuf]) -> Result<(End, Option
             }
             // A torn write can be distinguished from damage only if the log has write sequence numbers.
             if header.is_some() && whole < bytes.len() && end.sequence > 0 {
-                torn = Some(Torn { path: path.clone(), at: whole as u64 });
+                torn = Some(TornWrite { path: path.clone(), at: whole as u64 });
             }
             // A write begins only after the previous one is durable. So a crash explains this end only if it
             // is followed by nothing later than the next write, whose last record may have reached the disk
@@ -159,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_gap_is_a_loss_unless_the_log_is_one_that_may_have_them() {
+    fn gap_counts_as_damage_unless_the_log_may_have_gaps() {
         let log_of = |names: &[&str]| {
             let directory = tempfile::tempdir().unwrap();
             names.iter().for_each(|name| fs::write(directory.path().join(name), "").unwrap());

@@ -29,7 +29,7 @@ pub(crate) struct LogDisk {
     unneeded: Mutex<BTreeSet<PathBuf>>,
 }
 
-pub(crate) struct LogFile {
+pub(crate) struct LogFileHandle {
     file: Arc<<DefaultFileSystem as FileSystem>::Handle>,
     directory: Arc<Path>,
 }
@@ -39,12 +39,12 @@ impl LogDisk {
         LogDisk { directory: directory.into(), unneeded: Mutex::default() }
     }
 
-    fn file(&self, file: <DefaultFileSystem as FileSystem>::Handle) -> LogFile {
-        LogFile { file: Arc::new(file), directory: Arc::clone(&self.directory) }
+    fn file(&self, file: <DefaultFileSystem as FileSystem>::Handle) -> LogFileHandle {
+        LogFileHandle { file: Arc::new(file), directory: Arc::clone(&self.directory) }
     }
 }
 
-impl Handle for LogFile {
+impl Handle for LogFileHandle {
     fn truncate(&self, offset: usize) -> io::Result<()> {
         Handle::truncate(&*self.file, offset)
     }
@@ -62,15 +62,15 @@ impl Handle for LogFile {
 }
 
 impl FileSystem for LogDisk {
-    type Handle = LogFile;
+    type Handle = LogFileHandle;
     type Reader = <DefaultFileSystem as FileSystem>::Reader;
     type Writer = <DefaultFileSystem as FileSystem>::Writer;
 
-    fn create<P: AsRef<Path>>(&self, path: P) -> io::Result<LogFile> {
+    fn create<P: AsRef<Path>>(&self, path: P) -> io::Result<LogFileHandle> {
         DefaultFileSystem.create(path).map(|file| self.file(file))
     }
 
-    fn open<P: AsRef<Path>>(&self, path: P, permission: Permission) -> io::Result<LogFile> {
+    fn open<P: AsRef<Path>>(&self, path: P, permission: Permission) -> io::Result<LogFileHandle> {
         DefaultFileSystem.open(path, permission).map(|file| self.file(file))
     }
 
@@ -95,11 +95,11 @@ impl FileSystem for LogDisk {
         DefaultFileSystem.rename(from, to)
     }
 
-    fn new_reader(&self, file: Arc<LogFile>) -> io::Result<Self::Reader> {
+    fn new_reader(&self, file: Arc<LogFileHandle>) -> io::Result<Self::Reader> {
         DefaultFileSystem.new_reader(Arc::clone(&file.file))
     }
 
-    fn new_writer(&self, file: Arc<LogFile>) -> io::Result<Self::Writer> {
+    fn new_writer(&self, file: Arc<LogFileHandle>) -> io::Result<Self::Writer> {
         DefaultFileSystem.new_writer(Arc::clone(&file.file))
     }
 }
@@ -130,7 +130,7 @@ mod tests {
     use crate::log_files::check;
 
     #[test]
-    fn a_file_that_cannot_be_removed_makes_no_gap() {
+    fn failed_file_removal_leaves_no_gap() {
         let directory = tempfile::tempdir().unwrap();
         let log = directory.path().join("log");
         let config = Config {
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn the_kernel_is_made_to_forget_the_log() {
+    fn log_is_evicted_from_the_page_cache() {
         let log = on_disk();
         let path = log.path().join("0000000000000001.raftlog");
         fs::write(&path, "written").unwrap();

@@ -4,9 +4,9 @@
 use eggs_consensus_core::eraftpb::Entry;
 use eggs_consensus_core::{GroupId, LogStore, StorageError};
 
-use crate::crew::{self, CROWD};
+use crate::crew::{self, PARALLEL_OPS_MIN};
 
-const PART_ENTRIES: u64 = CROWD as u64;
+const PART_ENTRIES: u64 = PARALLEL_OPS_MIN as u64;
 
 /// Like [`LogStore::entries`], but reads in parallel. At most one round of parts is read needlessly, and none
 /// if the first part already reaches `max_bytes`.
@@ -22,10 +22,11 @@ pub(super) fn entries(
     let mut next = low;
     while next < high {
         let count = if entries.is_empty() { 1 } else { crew::threads() };
-        let starts = (next..high).step_by(CROWD).take(count);
+        let starts = (next..high).step_by(PARALLEL_OPS_MIN).take(count);
         let ranges = starts.map(|start| start..high.min(start + PART_ENTRIES)).collect::<Vec<_>>();
-        let parts =
-            crew::share(ranges, |range| (range.end, log.entries(group, range.start, range.end, bytes_left)));
+        let parts = crew::map_parallel(ranges, |range| {
+            (range.end, log.entries(group, range.start, range.end, bytes_left))
+        });
         for (end, part) in parts {
             for entry in part? {
                 let bytes = entry.data.len() as u64;
@@ -52,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_parts_join_to_a_run_of_entries_within_its_bytes() {
+    fn parallel_read_returns_contiguous_entries_within_byte_limit() {
         let entry = |index: u64| {
             let length = if index.is_multiple_of(100) { 5000 } else { 10 };
             Entry { index, term: 1, data: vec![1; length].into(), ..Entry::default() }

@@ -20,8 +20,8 @@ fn change(group: GroupId, change: LogChange) -> LogWrite {
     LogWrite { group, hard: None, entries: Vec::new(), change: Some(change) }
 }
 
-fn labels() -> Labels {
-    Labels::new("test", StoreId(1))
+fn labels() -> StoreLabels {
+    StoreLabels::new("test", StoreId(1))
 }
 
 pub(super) fn open(directory: &Path) -> LogFiles {
@@ -50,7 +50,7 @@ pub(super) fn founded(group: GroupId, entries: Vec<Entry>) -> LogWrite {
 }
 
 #[test]
-fn what_was_written_is_there_after_opening_again() {
+fn writes_survive_reopening() {
     let directory = tempfile::tempdir().unwrap();
     let group = GroupId(0);
     {
@@ -71,7 +71,7 @@ fn what_was_written_is_there_after_opening_again() {
 }
 
 #[test]
-fn changes_keep_what_follows_them_in_the_same_write() {
+fn log_change_keeps_later_data_in_the_same_write() {
     let directory = tempfile::tempdir().unwrap();
     let [a, b, c] = [GroupId(0), GroupId(7), GroupId(257)];
     let voters = vec![StoreId(9), StoreId(u64::MAX)];
@@ -185,7 +185,7 @@ fn assert_damaged(directory: &Path, what: &str) {
 }
 
 #[test]
-fn acknowledged_records_that_are_damaged_or_gone_are_noticed_and_torn_ones_are_not() {
+fn damaged_or_missing_records_are_detected_and_torn_writes_tolerated() {
     let directory = tempfile::tempdir().unwrap();
     let group = GroupId(3);
     {
@@ -235,7 +235,7 @@ fn acknowledged_records_that_are_damaged_or_gone_are_noticed_and_torn_ones_are_n
 /// After a power loss the mark may be out of date. A damaged record is then detected from the records that
 /// were written after it.
 #[test]
-fn damage_is_told_from_a_last_write_that_was_cut_without_the_mark() {
+fn damage_is_distinguished_from_a_torn_write_without_the_mark() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("log/0000000000000001.raftlog");
     let marks = directory.path().join("log.written");
@@ -272,7 +272,7 @@ pub(super) fn written_bytes(path: &Path) -> usize {
 /// A process that is killed while creating a file leaves it without a complete header. raft-engine then
 /// rewrites the header in an older format version.
 #[test]
-fn a_file_whose_header_was_cut_is_used() {
+fn file_with_truncated_header_is_usable() {
     let directory = tempfile::tempdir().unwrap();
     {
         let log = open(directory.path());
@@ -287,7 +287,7 @@ fn a_file_whose_header_was_cut_is_used() {
 }
 
 #[test]
-fn a_missing_file_is_noticed() {
+fn missing_file_is_detected() {
     let directory = tempfile::tempdir().unwrap();
     drop(open(directory.path()));
     let file = |n: u64| directory.path().join(format!("log/{n:016}.raftlog"));
@@ -334,7 +334,7 @@ fn log_with_gaps(rounds: u64) -> tempfile::TempDir {
         fs::copy(file.path(), killed.path().join("log").join(file.file_name())).unwrap();
     }
     let moved = check::moved(&killed.path().join("log"), (0, 0)).unwrap();
-    Written::create(killed.path(), Mark { end: End { sequence: index, moved }, may_have_gaps: true })
+    LogMarkFile::create(killed.path(), LogMark { end: End { sequence: index, moved }, may_have_gaps: true })
         .unwrap();
     killed
 }
@@ -348,7 +348,7 @@ fn log_numbers(directory: &Path) -> Vec<u64> {
 }
 
 #[test]
-fn a_log_with_the_gaps_of_earlier_versions_opens_and_has_none_from_then_on() {
+fn legacy_log_with_gaps_opens_and_has_no_gaps_afterwards() {
     for rounds in [1, 2, 5] {
         let killed = log_with_gaps(rounds);
         let before = log_numbers(killed.path());
@@ -390,7 +390,7 @@ fn a_log_with_the_gaps_of_earlier_versions_opens_and_has_none_from_then_on() {
 
 /// The log is allowed to have gaps, but the missing file contained needed data.
 #[test]
-fn a_loss_that_looks_like_a_gap_of_earlier_versions_is_noticed() {
+fn data_loss_that_resembles_a_legacy_gap_is_detected() {
     let directory = tempfile::tempdir().unwrap();
     let data = noise(4 << 20);
     {
@@ -405,7 +405,7 @@ fn a_loss_that_looks_like_a_gap_of_earlier_versions_is_noticed() {
             .unwrap();
         }
         let mut written = log.written.lock();
-        let mark = Mark { may_have_gaps: true, ..written.mark() };
+        let mark = LogMark { may_have_gaps: true, ..written.mark() };
         written.save(mark).unwrap();
     }
     let files = log_numbers(directory.path());
@@ -415,7 +415,7 @@ fn a_loss_that_looks_like_a_gap_of_earlier_versions_is_noticed() {
 }
 
 #[test]
-fn a_sync_that_fails_is_remembered_for_the_next_start() {
+fn failed_sync_is_recorded_for_the_next_start() {
     let directory = tempfile::tempdir().unwrap();
     let log = open(directory.path());
     let believed = directory.path().join("written.boot");
@@ -441,7 +441,7 @@ fn a_sync_that_fails_is_remembered_for_the_next_start() {
 
 /// The files are larger than raft-engine assumes, and a normal purge would keep the newest file.
 #[test]
-fn all_that_is_not_needed_can_be_given_back() {
+fn full_purge_reclaims_all_unneeded_space() {
     let directory = tempfile::tempdir().unwrap();
     let slow = GroupId(1);
     let busy = GroupId(2);
@@ -466,7 +466,7 @@ fn all_that_is_not_needed_can_be_given_back() {
 
 /// A purge rewrites the entries of a slow group and removes their file while they are being read.
 #[test]
-fn entries_are_read_while_they_are_moved() {
+fn entries_are_readable_while_a_purge_rewrites_them() {
     const ENTRIES: u64 = 1000;
     let directory = tempfile::tempdir().unwrap();
     let log = open(directory.path());

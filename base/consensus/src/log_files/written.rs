@@ -29,7 +29,7 @@ const WRITTEN_BYTES: usize = 36;
 
 /// The contents of `log.written`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Mark {
+pub(crate) struct LogMark {
     /// The end of the synced part of the log.
     pub(crate) end: End,
     /// Whether the sequence of log files may have gaps that do not mean data loss.
@@ -37,21 +37,21 @@ pub(crate) struct Mark {
 }
 
 /// The open file `log.written`, which records where the log ends.
-pub(crate) struct Written {
+pub(crate) struct LogMarkFile {
     file: Arc<File>,
     path: PathBuf,
-    mark: Mark,
+    mark: LogMark,
 }
 
-impl Written {
+impl LogMarkFile {
     fn path(directory: &Path) -> PathBuf {
         directory.join("log.written")
     }
 
     /// Reads the mark. Returns `None` if it is missing or cannot be decoded: the mark is not synced, so a
     /// power loss may destroy it.
-    pub(crate) fn load(directory: &Path) -> io::Result<Option<Mark>> {
-        match fs::read(Written::path(directory)) {
+    pub(crate) fn load(directory: &Path) -> io::Result<Option<LogMark>> {
+        match fs::read(LogMarkFile::path(directory)) {
             Ok(bytes) => Ok(decode(&bytes)),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error),
@@ -60,21 +60,21 @@ impl Written {
 
     /// Durably replaces the mark, so that a mark always exists from now on. The log must already be durable
     /// up to `mark`.
-    pub(crate) fn create(directory: &Path, mark: Mark) -> io::Result<Self> {
-        let path = Written::path(directory);
+    pub(crate) fn create(directory: &Path, mark: LogMark) -> io::Result<Self> {
+        let path = LogMarkFile::path(directory);
         let file = OpenOptions::new().write(true).create(true).truncate(false).open(&path)?;
-        let mut written = Written { file: Arc::new(file), path, mark };
+        let mut written = LogMarkFile { file: Arc::new(file), path, mark };
         written.save(mark)?.sync_all()?;
         File::open(directory)?.sync_all()?;
         Ok(written)
     }
 
-    pub(crate) fn mark(&self) -> Mark {
+    pub(crate) fn mark(&self) -> LogMark {
         self.mark
     }
 
     /// Writes the mark without syncing it. Returns the file, so that the caller can sync it if needed.
-    pub(crate) fn save(&mut self, mark: Mark) -> io::Result<Arc<File>> {
+    pub(crate) fn save(&mut self, mark: LogMark) -> io::Result<Arc<File>> {
         self.mark = mark;
         let write = self.file.write_all_at(&encode(&mark), 0);
         write.map_err(|error| io::Error::other(format!("{}: {error}", self.path.display())))?;
@@ -82,7 +82,7 @@ impl Written {
     }
 }
 
-fn encode(mark: &Mark) -> [u8; WRITTEN_BYTES] {
+fn encode(mark: &LogMark) -> [u8; WRITTEN_BYTES] {
     let mut bytes = [0; WRITTEN_BYTES];
     bytes[..8].copy_from_slice(if mark.may_have_gaps { MAGIC_WITH_GAPS } else { MAGIC });
     bytes[8..16].copy_from_slice(&mark.end.sequence.to_le_bytes());
@@ -93,12 +93,12 @@ fn encode(mark: &Mark) -> [u8; WRITTEN_BYTES] {
     bytes
 }
 
-fn decode(bytes: &[u8]) -> Option<Mark> {
+fn decode(bytes: &[u8]) -> Option<LogMark> {
     let bytes: &[u8; WRITTEN_BYTES] = bytes.try_into().ok()?;
     let number = |at: usize| bytes[at..at + 8].iter().rev().fold(0, |n, &byte| n << 8 | u64::from(byte));
     let may_have_gaps = bytes.starts_with(MAGIC_WITH_GAPS);
     let end = End { sequence: number(8), moved: (number(16), number(24)) };
-    let mark = Mark { end, may_have_gaps };
+    let mark = LogMark { end, may_have_gaps };
     (encode(&mark) == *bytes).then_some(mark)
 }
 
@@ -109,7 +109,7 @@ mod tests {
     #[test]
     fn golden_mark() {
         for (may_have_gaps, magic) in [(false, b"EGGSLOG2\x02\x01"), (true, b"EGGSLOGW\x02\x01")] {
-            let mark = Mark { end: End { sequence: 0x0102, moved: (3, 4) }, may_have_gaps };
+            let mark = LogMark { end: End { sequence: 0x0102, moved: (3, 4) }, may_have_gaps };
             let bytes = encode(&mark);
             assert_eq!(bytes[..10], magic[..]);
             assert_eq!(bytes[16..32], [3, 0, 0, 0, 0, 0, 0, 0, 4, 0, 0, 0, 0, 0, 0, 0]);

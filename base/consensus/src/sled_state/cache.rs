@@ -19,7 +19,7 @@ use super::leaf::Leaf;
 const SWEEP_MAX: usize = 32;
 const SWEEP_SHARE: usize = 16;
 
-pub(super) struct Cache {
+pub(super) struct LeafCache {
     budget: usize,
     used: AtomicUsize,
     groups: RwLock<Vec<Arc<Mutex<Leaves>>>>,
@@ -28,26 +28,26 @@ pub(super) struct Cache {
 
 /// The part of the cache that belongs to one group.
 pub(super) struct GroupCache {
-    all: Arc<Cache>,
+    all: Arc<LeafCache>,
     leaves: Arc<Mutex<Leaves>>,
 }
 
 #[derive(Default)]
 struct Leaves {
-    by_lower_bound: BTreeMap<Bytes, Cached>,
+    by_lower_bound: BTreeMap<Bytes, CachedLeaf>,
     hand: Bytes,
 }
 
-struct Cached {
+struct CachedLeaf {
     leaf: Arc<Leaf>,
     was_used: bool,
 }
 
-impl Cache {
-    pub(super) fn new(budget: usize) -> Arc<Cache> {
+impl LeafCache {
+    pub(super) fn new(budget: usize) -> Arc<LeafCache> {
         let used = AtomicUsize::new(0);
         let next_group = AtomicUsize::new(0);
-        Arc::new(Cache { budget, used, groups: RwLock::default(), next_group })
+        Arc::new(LeafCache { budget, used, groups: RwLock::default(), next_group })
     }
 
     pub(super) fn add_group(self: &Arc<Self>) -> GroupCache {
@@ -80,7 +80,7 @@ impl GroupCache {
     }
 
     pub(super) fn insert(&self, leaf: &Arc<Leaf>) {
-        let cached = Cached { leaf: Arc::clone(leaf), was_used: false };
+        let cached = CachedLeaf { leaf: Arc::clone(leaf), was_used: false };
         let mut leaves = self.leaves.lock();
         self.all.used.fetch_add(leaf.memory(), Relaxed);
         let replaced = leaves.by_lower_bound.insert(leaf.layout.bounds.lower.clone(), cached);
@@ -117,7 +117,7 @@ impl GroupCache {
 }
 
 impl Leaves {
-    fn at_or_before(&mut self, key: &[u8]) -> Option<&mut Cached> {
+    fn at_or_before(&mut self, key: &[u8]) -> Option<&mut CachedLeaf> {
         let mut before = self.by_lower_bound.range_mut::<[u8], _>((Bound::Unbounded, Bound::Included(key)));
         before.next_back().map(|(_, cached)| cached)
     }
@@ -142,19 +142,19 @@ impl Leaves {
 
 #[cfg(test)]
 mod tests {
-    use super::super::leaf::{Bounds, Layout, Rows};
+    use super::super::leaf::{Bounds, LeafLayout, PackedRows};
     use super::*;
 
     fn leaf(number: u32) -> Arc<Leaf> {
         let key = |number: u32| Bytes::copy_from_slice(&number.to_be_bytes());
         let bounds = Bounds { lower: key(number), upper: Some(key(number + 1)) };
-        Arc::new(Leaf { layout: Layout { bounds, ..Layout::default() }, rows: Rows::default() })
+        Arc::new(Leaf { layout: LeafLayout { bounds, ..LeafLayout::default() }, rows: PackedRows::default() })
     }
 
     #[test]
-    fn a_scan_of_one_group_leaves_what_another_uses() {
+    fn scan_of_one_group_does_not_evict_hot_leaves_of_another() {
         let budget = 1000 * leaf(0).memory();
-        let cache = Cache::new(budget);
+        let cache = LeafCache::new(budget);
         let busy = cache.add_group();
         let scanned = cache.add_group();
         (0..100).for_each(|number| busy.insert(&leaf(number)));

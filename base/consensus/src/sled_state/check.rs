@@ -9,15 +9,15 @@ use eggs_machine::hash::StateHash;
 use rustix::fs::{Advice, fadvise};
 
 use super::page_files;
-use super::stored::Stored;
-use super::write::Head;
+use super::stored::StoredGroup;
+use super::write::GroupHead;
 use crate::cause::is_refusal;
 
 /// Returns the group's applied row if the rows match its hash. Otherwise removes any rows and returns `None`.
 /// `files` are the numbers of the group's page files.
-pub(super) fn check(stored: &Stored, files: &[u32]) -> Result<Option<AppliedRow>, StorageError> {
+pub(super) fn check(stored: &StoredGroup, files: &[u32]) -> Result<Option<AppliedRow>, StorageError> {
     stored.database.open()?;
-    let applied = Head::read(stored)?.map(|head| head.finish(stored)).transpose()?;
+    let applied = GroupHead::read(stored)?.map(|head| head.finish(stored)).transpose()?;
     // Rows that were being replaced or deleted have no hash to check, and do not count as damage.
     let applied = applied.filter(|applied| applied.index > 0);
     let mut used = BTreeSet::new();
@@ -45,7 +45,7 @@ pub(super) fn check(stored: &Stored, files: &[u32]) -> Result<Option<AppliedRow>
 /// Opens the page files, reads all rows, and compares their hash with `applied`. Adds the files that contain
 /// live pages to `used`.
 fn compare(
-    stored: &Stored,
+    stored: &StoredGroup,
     files: &[u32],
     applied: &AppliedRow,
     used: &mut BTreeSet<u32>,
@@ -60,7 +60,7 @@ fn compare(
     let mut page_bytes = 0;
     let mut next = Some(Bytes::new());
     while let Some(lower) = next {
-        stored.common.goes_on()?;
+        stored.common.ensure_not_closing()?;
         let layout = stored.layout(&lower)?;
         let rows = stored.rows(&stored.files.read(), &layout)?;
         rows.iter().for_each(|(key, value)| hash.insert(key, value));
@@ -77,11 +77,11 @@ fn compare(
 
 /// Removes all rows of a group. The head is removed first, so that after a crash the next check removes the
 /// rest.
-fn remove_rows(stored: &Stored) -> Result<(), StorageError> {
+fn remove_rows(stored: &StoredGroup) -> Result<(), StorageError> {
     stored.page_bytes.store(0, Relaxed);
     let prefix = stored.group.0.to_be_bytes();
     while let Some((key, _)) = stored.database.read(|tree| tree.scan_prefix(prefix).next().transpose())? {
-        stored.common.goes_on()?;
+        stored.common.ensure_not_closing()?;
         stored.database.writer().set(&key, None)?;
     }
     Ok(())

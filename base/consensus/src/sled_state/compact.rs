@@ -8,8 +8,8 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use eggs_consensus_core::StorageError;
 
-use super::page_files::{Appender, Place};
-use super::stored::{Change, Kind, Stored};
+use super::page_files::{Appender, PageLocation};
+use super::stored::{SledChange, SledKeyKind, StoredGroup};
 
 /// Minimum amount of garbage for which compaction is worthwhile, unless the disk is nearly full.
 const GARBAGE_BYTES_MIN: u64 = 256 << 10;
@@ -18,18 +18,18 @@ const TIGHT_SHARE: u64 = 8;
 /// Number of pages that are copied before their new locations are recorded in sled.
 const PAGES_AT_ONCE: usize = 1024;
 
-pub(super) fn compact_if_worth(stored: &Stored, is_tight: bool) -> Result<(), StorageError> {
+pub(super) fn compact_if_worth(stored: &StoredGroup, is_tight: bool) -> Result<(), StorageError> {
     let needed = stored.page_bytes.load(Relaxed);
     let garbage = stored.files.read().bytes().map_err(|error| stored.failed(error))?.saturating_sub(needed);
     let tolerated = if is_tight { needed / TIGHT_SHARE } else { needed.max(GARBAGE_BYTES_MIN) };
-    let has_room = |bytes: u64| stored.common.space.look().has_room(bytes, true);
+    let has_room = |bytes: u64| stored.common.space.check().has_room(bytes, true);
     if garbage <= tolerated || !has_room(needed) {
         return Ok(());
     }
     let old: Vec<u32> = stored.files.read().0.keys().copied().collect();
     if needed > 0 {
         let mut appender = stored.appender(true, &has_room).map_err(|error| stored.failed(error))?;
-        let mut from = Bound::Included(stored.key(Kind::Leaf, &[]));
+        let mut from = Bound::Included(stored.key(SledKeyKind::Leaf, &[]));
         while let Some(last) = move_pages(stored, from, &mut appender)? {
             if stored.common.is_closing() {
                 return Ok(());
@@ -43,19 +43,19 @@ pub(super) fn compact_if_worth(stored: &Stored, is_tight: bool) -> Result<(), St
 
 /// Moves the next batch of pages. Returns the sled key of the last page moved, or `None` if none were left.
 fn move_pages(
-    stored: &Stored,
+    stored: &StoredGroup,
     from: Bound<Vec<u8>>,
     appender: &mut Appender<'_>,
 ) -> Result<Option<Vec<u8>>, StorageError> {
-    let range = (from, Bound::Excluded(stored.key(Kind::Loose, &[])));
+    let range = (from, Bound::Excluded(stored.key(SledKeyKind::Loose, &[])));
     let leaves: Vec<_> = stored.database.read(|tree| tree.range(range).take(PAGES_AT_ONCE).collect())?;
     let mut changes = Vec::new();
     for (key, place) in leaves {
-        let place = Place::from_bytes(&place).ok_or_else(|| stored.failed("a leaf has no page"))?;
+        let place = PageLocation::from_bytes(&place).ok_or_else(|| stored.failed("a leaf has no page"))?;
         let page = stored.files.read().read_page(place);
         let moved =
             page.and_then(|page| appender.add(&page, place.rows)).map_err(|error| stored.failed(error))?;
-        changes.push(Change { key: key.to_vec(), value: Some(moved.to_bytes()) });
+        changes.push(SledChange { key: key.to_vec(), value: Some(moved.to_bytes()) });
     }
     appender.keep(0).map_err(|error| stored.failed(error))?;
     changes.iter().try_for_each(|change| stored.change(change))?;

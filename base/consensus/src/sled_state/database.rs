@@ -20,7 +20,7 @@ use eggs_consensus_core::space::{COPY_FACTOR, STATE_FACTOR};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use sled::IVec;
 
-use super::{Common, names};
+use super::{SledStateShared, names};
 use crate::cause::is_refusal;
 use crate::directories::remove_directory;
 use crate::panics::catch_panic;
@@ -29,7 +29,7 @@ use crate::state_files;
 /// Interval of sled's background flushes. Correctness does not depend on them.
 const FLUSH_EVERY_MS: u64 = 5000;
 /// Maximum time to wait for sled to release the lock on its file.
-const LET_GO_MAX: Duration = Duration::from_secs(10);
+const UNLOCK_WAIT_MAX: Duration = Duration::from_secs(10);
 /// Size of the segments that make up sled's file. Each segment has a header.
 const SEGMENT_BYTES: u64 = 512 << 10;
 /// Minimum file size for shrinking. On a nearly full disk `TIGHT_FILE_BYTES_MIN` applies instead, which is
@@ -39,12 +39,12 @@ const TIGHT_FILE_BYTES_MIN: u64 = 3 * SEGMENT_BYTES;
 /// Number of extra bytes that sled stores with each key-value pair.
 const ENTRY_OVERHEAD_BYTES: u64 = 16;
 /// Interval between checks of the file's size.
-const LOOK_INTERVAL: Duration = Duration::from_secs(5);
+const SIZE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Number of entries that are copied between checks of the free space.
-const ENTRIES_PER_LOOK: usize = 256;
+const ENTRIES_PER_SPACE_CHECK: usize = 256;
 
 pub(super) struct Database {
-    common: Arc<Common>,
+    common: Arc<SledStateShared>,
     directory: PathBuf,
     cache_bytes: u64,
     opened: OnceLock<Result<(), StorageError>>,
@@ -53,25 +53,25 @@ pub(super) struct Database {
     /// Writers hold this lock shared. A copy or a flush holds it exclusively.
     writers: RwLock<()>,
     entry_bytes: AtomicU64,
-    looked: Mutex<Looked>,
+    last_size_check: Mutex<LastSizeCheck>,
     /// The first write error. After a failed write, a flush of sled may never return.
     failure: OnceLock<StorageError>,
 }
 
 /// When the file's size was last checked, and the sizes of the file and of its entries after the last copy.
-struct Looked {
+struct LastSizeCheck {
     at: Instant,
     length: u64,
     entry_bytes: u64,
 }
 
 /// A guard that permits writing to a database.
-pub(super) struct Writer<'a> {
+pub(super) struct DatabaseWriter<'a> {
     database: &'a Database,
     _shared: RwLockReadGuard<'a, ()>,
 }
 
-impl Writer<'_> {
+impl DatabaseWriter<'_> {
     /// Sets `key` to `value`, or removes the key if `value` is `None`. Returns the previous value.
     pub(super) fn set(&self, key: &[u8], value: Option<&[u8]>) -> Result<Option<IVec>, StorageError> {
         let database = self.database;
@@ -88,7 +88,7 @@ impl Writer<'_> {
 }
 
 impl Database {
-    pub(super) fn new(common: &Arc<Common>, directory: PathBuf, cache_bytes: u64) -> Database {
+    pub(super) fn new(common: &Arc<SledStateShared>, directory: PathBuf, cache_bytes: u64) -> Database {
         Database {
             common: Arc::clone(common),
             directory,
@@ -97,7 +97,7 @@ impl Database {
             sled: RwLock::default(),
             writers: RwLock::default(),
             entry_bytes: AtomicU64::new(0),
-            looked: Mutex::new(Looked { at: Instant::now(), length: 0, entry_bytes: 0 }),
+            last_size_check: Mutex::new(LastSizeCheck { at: Instant::now(), length: 0, entry_bytes: 0 }),
             failure: OnceLock::new(),
         }
     }
@@ -111,13 +111,13 @@ impl Database {
     /// one (CS-7).
     pub(super) fn open(&self) -> Result<(), StorageError> {
         let open = || {
-            let sled = self.open_whole().or_else(|error| {
+            let sled = self.open_and_verify().or_else(|error| {
                 if is_refusal(&error.to_string()) || self.common.is_closing() {
                     return Err(error);
                 }
                 tracing::warn!(%error, "a part of the state cannot be used: putting it aside and rebuilding its groups");
                 state_files::put_aside(&self.common.space, &self.directory)?;
-                self.open_whole()
+                self.open_and_verify()
             })?;
             *self.sled.write() = Some((sled, 0));
             Ok(())
@@ -127,18 +127,18 @@ impl Database {
 
     /// Opens sled and reads all entries, so that an unreadable page is detected before any group relies on
     /// this database. Catches panics, because sled can panic on damaged files instead of returning an error.
-    fn open_whole(&self) -> Result<sled::Db, StorageError> {
+    fn open_and_verify(&self) -> Result<sled::Db, StorageError> {
         let path = names::path(&self.directory, 0);
         let ready = fs::create_dir_all(&self.directory).and_then(|()| names::settle(&self.directory));
         ready.and_then(|()| make_ready(&path)).map_err(|error| self.failed(error))?;
-        wait_for_the_last(&path.join("db"));
+        wait_for_unlock(&path.join("db"));
         let open = || {
             let sled = self.open_sled(&path)?;
             let mut bytes = 0;
             for entry in sled.iter() {
                 let (key, value) = entry.map_err(|error| self.failed(error))?;
                 bytes += entry_bytes(&key, Some(&value));
-                self.common.goes_on()?;
+                self.common.ensure_not_closing()?;
             }
             self.entry_bytes.store(bytes, Relaxed);
             Ok(sled)
@@ -166,8 +166,8 @@ impl Database {
         sled.context.global_error().and_then(|()| read(sled)).map_err(|error| self.failed(error))
     }
 
-    pub(super) fn writer(&self) -> Writer<'_> {
-        Writer { database: self, _shared: self.writers.read() }
+    pub(super) fn writer(&self) -> DatabaseWriter<'_> {
+        DatabaseWriter { database: self, _shared: self.writers.read() }
     }
 
     pub(super) fn check_writable(&self) -> Result<(), StorageError> {
@@ -186,24 +186,24 @@ impl Database {
     /// Replaces the database with a compacted copy if its file is much larger than its entries. If that
     /// fails, the current database stays in use.
     pub(super) fn shrink_if_worth(&self, is_tight: bool) {
-        let Some(mut looked) = self.looked.try_lock() else { return };
-        if !is_tight && looked.at.elapsed() < LOOK_INTERVAL {
+        let Some(mut last_size_check) = self.last_size_check.try_lock() else { return };
+        if !is_tight && last_size_check.at.elapsed() < SIZE_CHECK_INTERVAL {
             return;
         }
-        looked.at = Instant::now();
+        last_size_check.at = Instant::now();
         let needed = self.entry_bytes.load(Relaxed);
         let length = self.length();
-        let disk = self.common.space.look();
+        let disk = self.common.space.check();
         let least = if is_tight || disk.is_tight() { TIGHT_FILE_BYTES_MIN } else { FILE_BYTES_MIN };
         let is_long = length > least.max(STATE_FACTOR * needed);
-        let beats_last_copy = length > 2 * looked.length || needed < looked.entry_bytes / 2;
+        let beats_last_copy = length > 2 * last_size_check.length || needed < last_size_check.entry_bytes / 2;
         if !is_long || !beats_last_copy || !disk.has_room(COPY_FACTOR * needed + TIGHT_FILE_BYTES_MIN, true) {
             return;
         }
         if let Err(error) = self.replace_by_copy() {
             tracing::warn!(%error, "the state could not be copied to a shorter file");
         }
-        (looked.length, looked.entry_bytes) = (self.length(), needed);
+        (last_size_check.length, last_size_check.entry_bytes) = (self.length(), needed);
     }
 
     fn length(&self) -> u64 {
@@ -232,13 +232,13 @@ impl Database {
 
     fn copy_entries(&self, from: &sled::Db, into: &sled::Db) -> Result<(), StorageError> {
         for (count, entry) in from.iter().enumerate() {
-            self.common.goes_on()?;
-            if count.is_multiple_of(ENTRIES_PER_LOOK) && !self.common.space.look().has_room(0, true) {
+            self.common.ensure_not_closing()?;
+            if count.is_multiple_of(ENTRIES_PER_SPACE_CHECK) && !self.common.space.check().has_room(0, true) {
                 return Err(self.failed("no room for a copy"));
             }
             let (key, value) = entry.map_err(|error| self.failed(error))?;
             if let Err(error) = into.insert(key, value) {
-                let_go(into.clone(), true);
+                drop_or_leak(into.clone(), true);
                 return Err(self.failed(error));
             }
         }
@@ -248,7 +248,7 @@ impl Database {
     /// Closes the database, after which reads fail. No worker may still be writing.
     pub(super) fn close(&self) {
         if let Some((sled, _)) = self.sled.write().take() {
-            let_go(sled, self.failure.get().is_some());
+            drop_or_leak(sled, self.failure.get().is_some());
         }
     }
 }
@@ -256,7 +256,7 @@ impl Database {
 /// Drops a database, or leaks it if dropping it would hang. If sled failed to write a large page to its own
 /// file, it waits forever for that page when it is dropped. The store cannot reopen a leaked database, so the
 /// process then exits.
-fn let_go(sled: sled::Db, has_write_failed: bool) {
+fn drop_or_leak(sled: sled::Db, has_write_failed: bool) {
     if has_write_failed && sled.context.global_error().is_ok() {
         #[expect(clippy::mem_forget, reason = "its drop would never return")]
         std::mem::forget(sled);
@@ -296,9 +296,9 @@ fn make_ready(database: &Path) -> io::Result<()> {
 /// Waits until sled's threads have released the lock on its file. They hold it briefly after the database is
 /// dropped, and sled fails to open a locked file. No other process can hold the lock, because this process
 /// owns the data directory.
-fn wait_for_the_last(db: &Path) {
+fn wait_for_unlock(db: &Path) {
     let Ok(file) = File::open(db) else { return };
-    let end = Instant::now() + LET_GO_MAX;
+    let end = Instant::now() + UNLOCK_WAIT_MAX;
     while matches!(file.try_lock(), Err(TryLockError::WouldBlock)) && Instant::now() < end {
         std::thread::sleep(Duration::from_millis(5));
     }

@@ -11,20 +11,20 @@ use bytes::Bytes;
 use eggs_consensus_core::{AppliedRow, GroupCommit};
 use eggs_machine::Table as _;
 
-use super::stored::Stored;
-use super::view::{Changes, Generation, View};
+use super::stored::StoredGroup;
+use super::view::{Changes, Generation, GroupView};
 use crate::workers::Wake;
 
 /// Memory overhead of a change, in addition to its key and value.
 const ROW_OVERHEAD_BYTES: usize = 160;
 
-pub(super) struct Group {
-    pub(super) view: View,
-    pub(super) stored: Arc<Stored>,
+pub(super) struct SledGroup {
+    pub(super) view: GroupView,
+    pub(super) stored: Arc<StoredGroup>,
     /// The group's applied row, which also covers the changes that are still in memory.
     pub(super) applied: Option<AppliedRow>,
-    pub(super) recent: Recent,
-    writing: Option<Writing>,
+    pub(super) recent: RecentChanges,
+    writing: Option<StagedChanges>,
     /// Whether a worker is checking or writing the group.
     pub(super) is_busy: bool,
     pub(super) is_checked: bool,
@@ -33,14 +33,14 @@ pub(super) struct Group {
 }
 
 #[derive(Default)]
-pub(super) struct Recent {
+pub(super) struct RecentChanges {
     pub(super) bytes: usize,
     pub(super) deletions: usize,
     /// When the oldest of the recent changes was made.
     pub(super) since: Option<Instant>,
 }
 
-struct Writing {
+struct StagedChanges {
     bytes: usize,
     applied: Option<AppliedRow>,
     /// The generation of the views that may not include all of the changes being written.
@@ -48,8 +48,8 @@ struct Writing {
 }
 
 /// The data that a worker needs to write the changes of a group.
-pub(super) struct Write {
-    pub(super) stored: Arc<Stored>,
+pub(super) struct GroupWriteJob {
+    pub(super) stored: Arc<StoredGroup>,
     pub(super) changes: Changes,
     /// The applied row to write, or `None` if nothing has changed.
     pub(super) applied: Option<AppliedRow>,
@@ -57,14 +57,14 @@ pub(super) struct Write {
     pub(super) is_tight: bool,
 }
 
-impl Group {
-    pub(super) fn new(stored: Stored) -> Group {
+impl SledGroup {
+    pub(super) fn new(stored: StoredGroup) -> SledGroup {
         let stored = Arc::new(stored);
-        Group {
-            view: View { stored: Some(Arc::clone(&stored)), ..View::default() },
+        SledGroup {
+            view: GroupView { stored: Some(Arc::clone(&stored)), ..GroupView::default() },
             stored,
             applied: None,
-            recent: Recent::default(),
+            recent: RecentChanges::default(),
             writing: None,
             is_busy: false,
             is_checked: false,
@@ -80,7 +80,7 @@ impl Group {
     pub(super) fn commit(&mut self, commit: GroupCommit) {
         for (key, value) in commit.batch.changes {
             let row_bytes = key.len() + ROW_OVERHEAD_BYTES;
-            let before = if value.is_none() && self.came_and_went(&key) {
+            let before = if value.is_none() && self.is_only_in_recent(&key) {
                 self.view.recent.remove_cow(&key)
             } else {
                 self.recent.bytes += row_bytes + value.as_ref().map_or(0, Bytes::len);
@@ -96,7 +96,7 @@ impl Group {
     }
 
     /// Returns whether a row exists only in the recent changes, so that deleting it needs no tombstone.
-    fn came_and_went(&self, key: &[u8]) -> bool {
+    fn is_only_in_recent(&self, key: &[u8]) -> bool {
         self.view.recent.get(key).is_some() && matches!(self.view.earlier().get(key), Ok(None))
     }
 
@@ -107,7 +107,7 @@ impl Group {
 
     /// Stages the recent changes for writing, unless earlier changes are still staged. Returns `None` while
     /// any view exists that lacks the staged changes; `wake` is called when the last such view is dropped.
-    pub(super) fn begin_write(&mut self, wake: &Wake) -> Option<Write> {
+    pub(super) fn begin_write(&mut self, wake: &Wake) -> Option<GroupWriteJob> {
         let writing = self.writing.get_or_insert_with(|| {
             self.view.writing = std::mem::take(&mut self.view.recent);
             let recent = std::mem::take(&mut self.recent);
@@ -116,9 +116,9 @@ impl Group {
                 generation.awaited_by.get_or_init(|| Arc::clone(wake));
             }
             let applied = recent.since.and(self.applied.clone());
-            Writing { bytes: recent.bytes, applied, earlier_views: Arc::downgrade(&generation) }
+            StagedChanges { bytes: recent.bytes, applied, earlier_views: Arc::downgrade(&generation) }
         });
-        (writing.earlier_views.strong_count() == 0).then(|| Write {
+        (writing.earlier_views.strong_count() == 0).then(|| GroupWriteJob {
             stored: Arc::clone(&self.stored),
             changes: self.view.writing.clone(),
             applied: writing.applied.clone(),

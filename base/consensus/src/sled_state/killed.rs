@@ -21,7 +21,7 @@ const ROUNDS: u64 = 20;
 const ROUNDS_FACTOR_MAX: u64 = 10;
 /// Number of rounds between checks, so that the files left by one kill are also opened and written by a
 /// process that is killed in turn.
-const ROUNDS_PER_LOOK: u64 = 3;
+const ROUNDS_PER_CHECK: u64 = 3;
 /// Maximum lifetime of the child process, including its startup time.
 const LIFE_MAX_MS: u64 = 400;
 const GROUPS: u16 = 5;
@@ -48,7 +48,7 @@ fn load() {
 }
 
 #[test]
-fn every_group_is_whole_after_kills() {
+fn every_group_is_consistent_after_kills() {
     let rounds = env::var("EGGS_TEST_ROUNDS").map_or(ROUNDS, |rounds| rounds.parse().unwrap());
     let seed = env::var(SEED).map_or_else(|_| getrandom::u64().unwrap(), |seed| seed.parse().unwrap());
     println!("{SEED}={seed}");
@@ -68,7 +68,7 @@ fn every_group_is_whole_after_kills() {
         assert!(process.try_wait().unwrap().is_none(), "round {round}: the process ended by itself");
         process.kill().unwrap();
         process.wait().unwrap();
-        if round % ROUNDS_PER_LOOK != 0 && round < rounds {
+        if round % ROUNDS_PER_CHECK != 0 && round < rounds {
             continue;
         }
         let state = open(directory.path(), groups());

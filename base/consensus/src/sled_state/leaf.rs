@@ -10,7 +10,7 @@
 use bytes::Bytes;
 use eggs_machine::Row;
 
-use super::page_files::Place;
+use super::page_files::PageLocation;
 
 /// Memory overhead of a leaf, in addition to its rows and bounds.
 const OVERHEAD_BYTES: usize = 256;
@@ -19,13 +19,13 @@ const ROW_HEADER_BYTES: usize = 8;
 
 /// Rows packed consecutively into one buffer.
 #[derive(Debug, Default)]
-pub(super) struct Rows {
+pub(super) struct PackedRows {
     bytes: Vec<u8>,
     /// The offset of each row in `bytes`.
     starts: Vec<u32>,
 }
 
-impl Rows {
+impl PackedRows {
     pub(super) fn push(&mut self, key: &[u8], value: &[u8]) {
         // These lengths are far below 4 GiB, because messages are at most 8 MiB, and a group's write is split
         // into pages.
@@ -38,15 +38,15 @@ impl Rows {
 
     /// Returns an empty `PackedRows` with capacity for the current rows plus `rows` more rows and `bytes`
     /// more bytes.
-    pub(super) fn with_room(&self, rows: usize, bytes: usize) -> Rows {
-        Rows {
+    pub(super) fn empty_with_extra_capacity(&self, rows: usize, bytes: usize) -> PackedRows {
+        PackedRows {
             bytes: Vec::with_capacity(self.bytes.len() + bytes),
             starts: Vec::with_capacity(self.starts.len() + rows),
         }
     }
 
     /// Parses packed rows. Returns `None` if `bytes` is not a sequence of complete rows.
-    pub(super) fn parse(bytes: Vec<u8>) -> Option<Rows> {
+    pub(super) fn parse(bytes: Vec<u8>) -> Option<PackedRows> {
         let mut starts = Vec::new();
         let mut at = 0;
         while at < bytes.len() {
@@ -54,14 +54,14 @@ impl Rows {
             starts.push(u32::try_from(at).ok()?);
             at += stored_bytes(key, value);
         }
-        Some(Rows { bytes, starts })
+        Some(PackedRows { bytes, starts })
     }
 
-    pub(super) fn from_page(page: &[u8]) -> Option<Rows> {
+    pub(super) fn from_page(page: &[u8]) -> Option<PackedRows> {
         let length = u32::from_le_bytes(*page.first_chunk()?);
         let bytes = lz4_flex::block::decompress_size_prepended(page).ok()?;
         // Check the length, because LZ4 treats the stated length only as an upper limit.
-        Rows::parse(bytes).filter(|rows| rows.bytes.len() == length as usize)
+        PackedRows::parse(bytes).filter(|rows| rows.bytes.len() == length as usize)
     }
 
     pub(super) fn to_page(&self) -> Vec<u8> {
@@ -118,14 +118,14 @@ impl Bounds {
 
 /// The part of a leaf that sled stores: its bounds, the location of its page, and its loose rows.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Layout {
+pub(super) struct LeafLayout {
     pub(super) bounds: Bounds,
-    pub(super) page: Option<Place>,
+    pub(super) page: Option<PageLocation>,
     /// The loose rows, sorted by key. A `None` value deletes that row from the page.
     pub(super) loose: Vec<(Bytes, Option<Bytes>)>,
 }
 
-impl Layout {
+impl LeafLayout {
     pub(super) fn loose(&self) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
         self.loose.iter().map(|(key, value)| (&key[..], value.as_deref()))
     }
@@ -133,9 +133,9 @@ impl Layout {
 
 #[derive(Debug)]
 pub(super) struct Leaf {
-    pub(super) layout: Layout,
+    pub(super) layout: LeafLayout,
     /// The rows of the page, merged with the loose rows.
-    pub(super) rows: Rows,
+    pub(super) rows: PackedRows,
 }
 
 impl Leaf {
@@ -155,7 +155,7 @@ impl Leaf {
         layout.loose.retain(|(found, _)| found != key);
         let at = layout.loose.partition_point(|(found, _)| found[..] < *key);
         layout.loose.insert(at, (Bytes::copy_from_slice(key), value.map(Bytes::copy_from_slice)));
-        let mut rows = self.rows.with_room(1, stored_bytes(key, value.unwrap_or_default()));
+        let mut rows = self.rows.empty_with_extra_capacity(1, stored_bytes(key, value.unwrap_or_default()));
         merge(self.rows.iter(), std::iter::once((key, value))).for_each(|(key, value)| rows.push(key, value));
         Leaf { layout, rows }
     }
@@ -198,19 +198,19 @@ mod tests {
 
     #[test]
     fn golden_rows_and_page() {
-        let mut rows = Rows::default();
+        let mut rows = PackedRows::default();
         rows.push(b"k", b"vv");
         assert_eq!(rows.bytes(), b"\x01\0\0\0\x02\0\0\0kvv");
         assert_eq!(rows.to_page(), b"\x0b\0\0\0\xb0\x01\0\0\0\x02\0\0\0kvv");
-        assert_eq!(Rows::from_page(&rows.to_page()).unwrap().bytes(), rows.bytes());
-        assert!((1..11).all(|length| Rows::parse(rows.bytes()[..length].to_vec()).is_none()));
+        assert_eq!(PackedRows::from_page(&rows.to_page()).unwrap().bytes(), rows.bytes());
+        assert!((1..11).all(|length| PackedRows::parse(rows.bytes()[..length].to_vec()).is_none()));
     }
 
     #[test]
-    fn a_page_has_the_length_that_it_states() {
+    fn page_with_wrong_stated_length_is_rejected() {
         for length in [0, 10, 12, 22, u32::MAX] {
             let page = [&length.to_le_bytes()[..], b"\xb0\x01\0\0\0\x02\0\0\0kvv"].concat();
-            assert!(Rows::from_page(&page).is_none(), "{length}");
+            assert!(PackedRows::from_page(&page).is_none(), "{length}");
         }
     }
 }

@@ -12,14 +12,14 @@ use std::path::{Path, PathBuf};
 use eggs_consensus_core::GroupId;
 use rustix::io::Errno;
 
-use crate::sled_state::leaf::Rows;
+use crate::sled_state::leaf::PackedRows;
 
 /// Number of bytes that are written and synced in one step. A longer sync would delay the log's syncs.
 const SYNC_BYTES: usize = 4 << 20;
 
 /// The location of a page. sled stores it as these five numbers, little-endian.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct PageLocation {
     pub(super) file: u32,
     pub(super) offset: u64,
     pub(super) length: u32,
@@ -27,18 +27,18 @@ pub(super) struct Place {
     pub(super) crc: u32,
 }
 
-impl Place {
+impl PageLocation {
     pub(super) fn to_bytes(self) -> Vec<u8> {
         let rest = [self.length, self.rows, self.crc].map(u32::to_le_bytes);
         [&self.file.to_le_bytes()[..], &self.offset.to_le_bytes(), rest.as_flattened()].concat()
     }
 
-    pub(super) fn from_bytes(bytes: &[u8]) -> Option<Place> {
+    pub(super) fn from_bytes(bytes: &[u8]) -> Option<PageLocation> {
         let (file, rest) = bytes.split_first_chunk()?;
         let (offset, rest) = rest.split_first_chunk()?;
         let (length, rest) = rest.split_first_chunk()?;
         let (rows, crc) = rest.split_first_chunk()?;
-        Some(Place {
+        Some(PageLocation {
             file: u32::from_le_bytes(*file),
             offset: u64::from_le_bytes(*offset),
             length: u32::from_le_bytes(*length),
@@ -54,15 +54,15 @@ pub(super) struct PageFiles(pub(super) BTreeMap<u32, File>);
 
 impl PageFiles {
     /// Reads the stored bytes of a page, and verifies their checksum.
-    pub(super) fn read_page(&self, place: Place) -> io::Result<Vec<u8>> {
+    pub(super) fn read_page(&self, place: PageLocation) -> io::Result<Vec<u8>> {
         let file = self.0.get(&place.file).ok_or_else(|| damaged(place, "has no file"))?;
         let mut page = vec![0; place.length as usize];
         file.read_exact_at(&mut page, place.offset)?;
         (crc32fast::hash(&page) == place.crc).then_some(page).ok_or_else(|| damaged(place, "is damaged"))
     }
 
-    pub(super) fn read_rows(&self, place: Place) -> io::Result<Rows> {
-        Rows::from_page(&self.read_page(place)?).ok_or_else(|| damaged(place, "has broken rows"))
+    pub(super) fn read_rows(&self, place: PageLocation) -> io::Result<PackedRows> {
+        PackedRows::from_page(&self.read_page(place)?).ok_or_else(|| damaged(place, "has broken rows"))
     }
 
     pub(super) fn bytes(&self) -> io::Result<u64> {
@@ -70,7 +70,7 @@ impl PageFiles {
     }
 }
 
-fn damaged(place: Place, what: &str) -> io::Error {
+fn damaged(place: PageLocation, what: &str) -> io::Error {
     io::Error::new(
         ErrorKind::InvalidData,
         format!("the page at {} of file {} {what}", place.offset, place.file),
@@ -101,11 +101,11 @@ pub(super) fn list(directory: &Path) -> io::Result<BTreeMap<GroupId, Vec<u32>>> 
 }
 
 /// Returns whether there is enough free space to write the given number of bytes now.
-pub(super) type HasRoom<'a> = &'a dyn Fn(u64) -> bool;
+pub(super) type FreeSpaceCheck<'a> = &'a dyn Fn(u64) -> bool;
 
 /// Fails with `ENOSPC` if there is not enough free space for `bytes`. This reserves the last free space for
 /// sled and the log.
-pub(super) fn need_room(has_room: HasRoom<'_>, bytes: u64) -> io::Result<()> {
+pub(super) fn require_space(has_room: FreeSpaceCheck<'_>, bytes: u64) -> io::Result<()> {
     if has_room(bytes) { Ok(()) } else { Err(Errno::NOSPC.into()) }
 }
 
@@ -114,7 +114,7 @@ pub(super) fn need_room(has_room: HasRoom<'_>, bytes: u64) -> io::Result<()> {
 pub(super) struct Appender<'a> {
     file: File,
     number: u32,
-    has_room: HasRoom<'a>,
+    has_room: FreeSpaceCheck<'a>,
     /// The end offset of the pages that sled may reference.
     kept: u64,
     /// The file offset at which `unwritten` will be written.
@@ -123,18 +123,24 @@ pub(super) struct Appender<'a> {
 }
 
 impl<'a> Appender<'a> {
-    pub(super) fn new(file: File, number: u32, has_room: HasRoom<'a>) -> io::Result<Appender<'a>> {
+    pub(super) fn new(file: File, number: u32, has_room: FreeSpaceCheck<'a>) -> io::Result<Appender<'a>> {
         let offset = file.metadata()?.len();
         Ok(Appender { file, number, has_room, kept: offset, offset, unwritten: Vec::new() })
     }
 
-    pub(super) fn add(&mut self, page: &[u8], rows: u32) -> io::Result<Place> {
+    pub(super) fn add(&mut self, page: &[u8], rows: u32) -> io::Result<PageLocation> {
         if self.unwritten.len() >= SYNC_BYTES {
             self.sync(0)?;
         }
         let offset = self.offset + self.unwritten.len() as u64;
         self.unwritten.extend_from_slice(page);
-        Ok(Place { file: self.number, offset, length: page.len() as u32, rows, crc: crc32fast::hash(page) })
+        Ok(PageLocation {
+            file: self.number,
+            offset,
+            length: page.len() as u32,
+            rows,
+            crc: crc32fast::hash(page),
+        })
     }
 
     /// Makes all pages durable and keeps them. Fails if that would not leave free space for `more` additional
@@ -146,7 +152,7 @@ impl<'a> Appender<'a> {
     }
 
     fn sync(&mut self, more: u64) -> io::Result<()> {
-        need_room(self.has_room, self.unwritten.len() as u64 + more)?;
+        require_space(self.has_room, self.unwritten.len() as u64 + more)?;
         self.file.write_all_at(&self.unwritten, self.offset)?;
         self.offset += self.unwritten.len() as u64;
         self.unwritten.clear();

@@ -23,11 +23,11 @@ use eggs_machine::{Row, Table, TableError};
 use parking_lot::RwLock;
 use sled::IVec;
 
-use super::Common;
+use super::SledStateShared;
 use super::cache::GroupCache;
 use super::database::Database;
-use super::leaf::{Bounds, Layout, Leaf, Rows, merge, stored_bytes};
-use super::page_files::{self, Appender, HasRoom, PageFiles, Place};
+use super::leaf::{Bounds, Leaf, LeafLayout, PackedRows, merge, stored_bytes};
+use super::page_files::{self, Appender, FreeSpaceCheck, PageFiles, PageLocation};
 
 /// Number of leaves that a scan adds to the cache. Later leaves are not cached, so that a long scan does not
 /// evict leaves that are in use.
@@ -35,7 +35,7 @@ const CACHED_PER_SCAN: usize = 2;
 const PREFIX_BYTES: usize = 3;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum SledKeyKind {
     Head = 0,
     Leaf = 1,
     Loose = 2,
@@ -43,7 +43,7 @@ pub(super) enum Kind {
 
 /// A single change to sled. After each such change, the group's rows are the same as before, except for the
 /// rows that the write modifies.
-pub(super) struct Change {
+pub(super) struct SledChange {
     pub(super) key: Vec<u8>,
     pub(super) value: Option<Vec<u8>>,
 }
@@ -74,9 +74,9 @@ fn unescaped(key: &[u8]) -> Vec<u8> {
     key.iter().zip(before).filter(|&(_, before)| before != u8::MAX).map(|(&byte, _)| byte).collect()
 }
 
-pub(super) struct Stored {
+pub(super) struct StoredGroup {
     pub(super) group: GroupId,
-    pub(super) common: Arc<Common>,
+    pub(super) common: Arc<SledStateShared>,
     pub(super) database: Arc<Database>,
     /// The group's page files. This lock is also held for each change to sled, so that a reader sees a
     /// consistent set of entries for a leaf.
@@ -86,9 +86,13 @@ pub(super) struct Stored {
     cache: GroupCache,
 }
 
-impl Stored {
-    pub(super) fn new(group: GroupId, common: &Arc<Common>, database: &Arc<Database>) -> Stored {
-        Stored {
+impl StoredGroup {
+    pub(super) fn new(
+        group: GroupId,
+        common: &Arc<SledStateShared>,
+        database: &Arc<Database>,
+    ) -> StoredGroup {
+        StoredGroup {
             group,
             common: Arc::clone(common),
             database: Arc::clone(database),
@@ -98,8 +102,8 @@ impl Stored {
         }
     }
 
-    pub(super) fn key(&self, kind: Kind, key: &[u8]) -> Vec<u8> {
-        let of_leaf = (kind == Kind::Leaf).then(|| escaped(key));
+    pub(super) fn key(&self, kind: SledKeyKind, key: &[u8]) -> Vec<u8> {
+        let of_leaf = (kind == SledKeyKind::Leaf).then(|| escaped(key));
         [&self.group.0.to_be_bytes()[..], &[kind as u8], of_leaf.as_deref().unwrap_or(key)].concat()
     }
 
@@ -113,10 +117,10 @@ impl Stored {
 
     /// Reads from sled the layout of the leaf that contains `key`. The caller must hold the `files` lock, or
     /// be the group's writer.
-    pub(super) fn layout(&self, key: &[u8]) -> Result<Layout, StorageError> {
-        let leaves = self.key(Kind::Leaf, &[]);
-        let at = self.key(Kind::Leaf, key);
-        let loose = self.key(Kind::Loose, &[]);
+    pub(super) fn layout(&self, key: &[u8]) -> Result<LeafLayout, StorageError> {
+        let leaves = self.key(SledKeyKind::Leaf, &[]);
+        let at = self.key(SledKeyKind::Leaf, key);
+        let loose = self.key(SledKeyKind::Loose, &[]);
         let bound = |key: &IVec| Bytes::from(unescaped(&key[PREFIX_BYTES..]));
         let (first, bounds, loose) = self.database.read(|tree| {
             let first = tree.range(&leaves[..]..=&at[..]).next_back().transpose()?;
@@ -125,7 +129,7 @@ impl Stored {
             let lower = first.as_ref().map(|(key, _)| bound(key)).unwrap_or_default();
             let bounds = Bounds { lower, upper: next.map(|(key, _)| bound(&key)) };
             let mut rows = Vec::new();
-            for row in tree.range(self.key(Kind::Loose, &bounds.lower)..) {
+            for row in tree.range(self.key(SledKeyKind::Loose, &bounds.lower)..) {
                 let (key, value) = row?;
                 if !key.strip_prefix(&loose[..]).is_some_and(|key| bounds.ends_after(key)) {
                     break;
@@ -137,13 +141,14 @@ impl Stored {
             }
             Ok((first, bounds, rows))
         })?;
-        let page = first
-            .map(|(_, place)| Place::from_bytes(&place).ok_or_else(|| self.failed("a leaf has no page")));
-        Ok(Layout { bounds, page: page.transpose()?, loose })
+        let page = first.map(|(_, place)| {
+            PageLocation::from_bytes(&place).ok_or_else(|| self.failed("a leaf has no page"))
+        });
+        Ok(LeafLayout { bounds, page: page.transpose()?, loose })
     }
 
     /// Reads the rows of a leaf: the rows of its page, merged with its loose rows.
-    pub(super) fn rows(&self, files: &PageFiles, layout: &Layout) -> Result<Rows, StorageError> {
+    pub(super) fn rows(&self, files: &PageFiles, layout: &LeafLayout) -> Result<PackedRows, StorageError> {
         let page = layout.page.map(|place| files.read_rows(place)).transpose();
         let page = page.map_err(|error| self.failed(error))?.unwrap_or_default();
         let bounds = &layout.bounds;
@@ -153,7 +158,7 @@ impl Stored {
         }
         let loose_bytes =
             layout.loose().map(|(key, value)| stored_bytes(key, value.unwrap_or_default())).sum();
-        let mut rows = page.with_room(layout.loose.len(), loose_bytes);
+        let mut rows = page.empty_with_extra_capacity(layout.loose.len(), loose_bytes);
         merge(page.iter().filter(is_within), layout.loose()).for_each(|(key, value)| rows.push(key, value));
         Ok(rows)
     }
@@ -174,15 +179,16 @@ impl Stored {
     }
 
     /// Applies one change to sled and updates the cache. Only the group's single writer may call this.
-    pub(super) fn change(&self, change: &Change) -> Result<(), StorageError> {
+    pub(super) fn change(&self, change: &SledChange) -> Result<(), StorageError> {
         // Acquiring the writer may block for a long time, so do it before taking the lock that readers need.
         let writer = self.database.writer();
         let _unread = self.files.write();
         let before = writer.set(&change.key, change.value.as_deref())?;
         let (prefix, key) = change.key.split_at_checked(PREFIX_BYTES).unwrap_or_default();
-        if prefix.last() == Some(&(Kind::Leaf as u8)) {
-            let length =
-                |place: Option<&[u8]>| place.and_then(Place::from_bytes).map_or(0, |it| it.length.into());
+        if prefix.last() == Some(&(SledKeyKind::Leaf as u8)) {
+            let length = |place: Option<&[u8]>| {
+                place.and_then(PageLocation::from_bytes).map_or(0, |it| it.length.into())
+            };
             self.page_bytes.fetch_add(length(change.value.as_deref()), Relaxed);
             self.page_bytes.fetch_sub(length(before.as_deref()), Relaxed);
             self.cache.forget_around(&unescaped(key));
@@ -195,7 +201,11 @@ impl Stored {
     }
 
     /// Returns an appender for the newest page file, or for a new file if `is_new` is true.
-    pub(super) fn appender<'a>(&self, is_new: bool, has_room: HasRoom<'a>) -> io::Result<Appender<'a>> {
+    pub(super) fn appender<'a>(
+        &self,
+        is_new: bool,
+        has_room: FreeSpaceCheck<'a>,
+    ) -> io::Result<Appender<'a>> {
         let newest = self.files.read().0.keys().next_back().copied();
         let number = newest.map_or(0, |newest| newest + u32::from(is_new));
         let file = page_files::open(&self.path(number))?;
@@ -214,7 +224,7 @@ impl Stored {
     }
 }
 
-impl Table for Stored {
+impl Table for StoredGroup {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, TableError> {
         Ok(self.leaf(key, true)?.get(key))
     }

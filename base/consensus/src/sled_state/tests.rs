@@ -18,7 +18,7 @@ const GROUP: GroupId = GroupId(257);
 const MEMORY: u64 = 1 << 20;
 
 pub(super) fn open(directory: &Path, groups: impl Iterator<Item = GroupId> + Clone) -> SledState {
-    let mut state = SledState::open(&Space::new(directory), MEMORY, Arc::new(|| {})).unwrap();
+    let mut state = SledState::open(&StoreSpace::new(directory), MEMORY, Arc::new(|| {})).unwrap();
     groups.clone().for_each(|group| state.check(group).unwrap());
     while !groups.clone().all(|group| state.is_checked(group)) {
         state.work(Instant::now()).unwrap();
@@ -75,7 +75,7 @@ pub(super) fn random_changes(chance: &mut ChaCha8Rng) -> Vec<(String, Option<Vec
 }
 
 #[track_caller]
-fn compare(view: &View, model: &MemoryTable, chance: &mut ChaCha8Rng) {
+fn compare(view: &GroupView, model: &MemoryTable, chance: &mut ChaCha8Rng) {
     let mut key = || format!("{:05}", chance.random_range(0..5600)).into_bytes();
     let from = key();
     let to = key();
@@ -86,14 +86,14 @@ fn compare(view: &View, model: &MemoryTable, chance: &mut ChaCha8Rng) {
 }
 
 #[test]
-fn every_view_keeps_its_rows_whatever_is_written() {
+fn views_are_unaffected_by_later_writes() {
     let seed = getrandom::u64().unwrap();
     println!("seed {seed}");
     let mut chance = ChaCha8Rng::seed_from_u64(seed);
     let directory = tempfile::tempdir().unwrap();
     let mut state = open(directory.path(), [GROUP].into_iter());
     let mut model = MemoryTable::default();
-    let mut kept: BTreeMap<u32, (View, MemoryTable)> = BTreeMap::new();
+    let mut kept: BTreeMap<u32, (GroupView, MemoryTable)> = BTreeMap::new();
     for _ in 0..1500 {
         model.apply(change(&mut state, GROUP, random_changes(&mut chance)));
         match chance.random_range(0..100) {
@@ -123,7 +123,7 @@ fn every_view_keeps_its_rows_whatever_is_written() {
 }
 
 #[test]
-fn many_rows_are_written_about_once_and_their_space_is_given_back() {
+fn bulk_rows_are_written_about_once_and_their_space_is_reclaimed() {
     let directory = tempfile::tempdir().unwrap();
     let mut chance = ChaCha8Rng::seed_from_u64(1);
     for length in [100, 4000] {
@@ -150,7 +150,7 @@ fn many_rows_are_written_about_once_and_their_space_is_given_back() {
 
 /// Each row fills a leaf, so entire sled nodes consist of keys with runs of 0xff.
 #[test]
-fn leaves_are_found_whose_keys_have_runs_of_the_highest_byte() {
+fn leaves_with_runs_of_0xff_in_their_keys_are_found() {
     let directory = tempfile::tempdir().unwrap();
     let mut state = open(directory.path(), [GROUP].into_iter());
     let key = |first: u8, last: u8| vec![first, 255, 255, 255, 255, 255, last];
@@ -168,7 +168,7 @@ fn leaves_are_found_whose_keys_have_runs_of_the_highest_byte() {
 }
 
 #[test]
-fn a_write_that_finds_no_room_gives_back_what_it_took() {
+fn write_on_full_disk_releases_the_space_it_used() {
     let directory = tempfile::tempdir().unwrap();
     let mut chance = ChaCha8Rng::seed_from_u64(1);
     let mut state = open(directory.path(), [GROUP].into_iter());
@@ -178,13 +178,13 @@ fn a_write_that_finds_no_room_gives_back_what_it_took() {
     let stored = &state.groups[&GROUP].stored;
     let length = || std::fs::metadata(stored.path(0)).unwrap().len();
     let has_room = |_: u64| length() == 0;
-    let error = Plan::new(stored, &state.table(GROUP).recent, &has_room).err().unwrap();
+    let error = GroupWritePlan::new(stored, &state.table(GROUP).recent, &has_room).err().unwrap();
     assert!(is_refusal(&error.to_string()), "{error}");
     assert_eq!(length(), 0);
 }
 
 #[test]
-fn rows_that_come_and_go_are_not_written() {
+fn short_lived_rows_are_not_written() {
     let directory = tempfile::tempdir().unwrap();
     let mut state = open(directory.path(), [GROUP].into_iter());
     for value in [Some(vec![1]), Some(vec![2, 2]), None] {
@@ -194,7 +194,7 @@ fn rows_that_come_and_go_are_not_written() {
 }
 
 #[test]
-fn a_long_file_of_sled_with_little_in_it_is_replaced_while_in_use() {
+fn mostly_empty_sled_file_is_shrunk_while_in_use() {
     let directory = tempfile::tempdir().unwrap();
     let mut state = open(directory.path(), [GROUP].into_iter());
     change(&mut state, GROUP, [("key".to_owned(), Some(vec![7]))]);
@@ -214,7 +214,7 @@ fn a_long_file_of_sled_with_little_in_it_is_replaced_while_in_use() {
 }
 
 #[test]
-fn a_list_of_pages_that_was_cut_short_is_not_read() {
+fn incomplete_sled_page_list_is_ignored() {
     let directory = tempfile::tempdir().unwrap();
     let mut state = open(directory.path(), [GROUP].into_iter());
     change(&mut state, GROUP, [("key".to_owned(), Some(vec![7]))]);

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use eggs_machine::table::page_under;
 use eggs_machine::{Row, Table, TableError};
 
-use super::stored::Stored;
+use super::stored::StoredGroup;
 use crate::workers::Wake;
 
 /// In-memory changes by key, where `None` deletes a row. Modifying a clone copies only one chunk, of up to 32
@@ -35,38 +35,38 @@ impl Drop for Generation {
 }
 
 #[derive(Clone, Default)]
-pub(crate) struct View {
+pub(crate) struct GroupView {
     pub(super) recent: Changes,
     /// The changes that precede `recent` and are being written.
     pub(super) writing: Changes,
     /// The stored rows, or `None` for a group that the store does not have.
-    pub(super) stored: Option<Arc<Stored>>,
+    pub(super) stored: Option<Arc<StoredGroup>>,
     pub(super) generation: Arc<Generation>,
 }
 
-impl View {
+impl GroupView {
     /// Returns the rows without the recent changes.
     pub(super) fn earlier(&self) -> impl Table + '_ {
-        Changed { changes: &self.writing, below: self.stored.as_deref() }
+        TableWithChanges { changes: &self.writing, below: self.stored.as_deref() }
     }
 }
 
-impl Table for View {
+impl Table for GroupView {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, TableError> {
-        Changed { changes: &self.recent, below: Some(&self.earlier()) }.get(key)
+        TableWithChanges { changes: &self.recent, below: Some(&self.earlier()) }.get(key)
     }
 
     fn page(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Row>, TableError> {
-        Changed { changes: &self.recent, below: Some(&self.earlier()) }.page(from, to, limit)
+        TableWithChanges { changes: &self.recent, below: Some(&self.earlier()) }.page(from, to, limit)
     }
 }
 
-struct Changed<'a, T> {
+struct TableWithChanges<'a, T> {
     changes: &'a Changes,
     below: Option<&'a T>,
 }
 
-impl<T: Table> Table for Changed<'_, T> {
+impl<T: Table> Table for TableWithChanges<'_, T> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, TableError> {
         match self.changes.get(key) {
             Some(value) => Ok(value.clone()),

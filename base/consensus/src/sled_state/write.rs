@@ -11,9 +11,9 @@ use std::sync::Arc;
 
 use eggs_consensus_core::{AppliedRow, StorageError};
 
-use super::leaf::{Layout, Leaf, Rows, merge, stored_bytes};
-use super::page_files::{Appender, HasRoom, Place, need_room};
-use super::stored::{Change, Kind, Stored, tagged, untagged};
+use super::leaf::{Leaf, LeafLayout, PackedRows, merge, stored_bytes};
+use super::page_files::{Appender, FreeSpaceCheck, PageLocation, require_space};
+use super::stored::{SledChange, SledKeyKind, StoredGroup, tagged, untagged};
 use super::view::Changes;
 
 /// Target size of the rows in a page, unless a single row is larger. Reading one row requires reading its
@@ -34,30 +34,30 @@ const SLED_FACTOR: u64 = 6;
 type RowChange<'a> = (&'a [u8], Option<&'a [u8]>);
 
 /// The changes that a write will make to sled. The pages that they reference are already durable.
-pub(super) struct Plan<'a> {
-    stored: &'a Stored,
-    has_room: HasRoom<'a>,
+pub(super) struct GroupWritePlan<'a> {
+    stored: &'a StoredGroup,
+    has_room: FreeSpaceCheck<'a>,
     appender: Option<Appender<'a>>,
-    changes: Vec<Change>,
+    changes: Vec<SledChange>,
 }
 
-impl<'a> Plan<'a> {
+impl<'a> GroupWritePlan<'a> {
     /// Plans a write and appends its pages, without changing anything that readers or a restart would see. A
     /// small change may require a whole page, so only planning can determine whether there is enough free
     /// space.
     pub(super) fn new(
-        stored: &'a Stored,
+        stored: &'a StoredGroup,
         changes: &Changes,
-        has_room: HasRoom<'a>,
-    ) -> Result<Plan<'a>, StorageError> {
-        let mut plan = Plan { stored, has_room, appender: None, changes: Vec::new() };
+        has_room: FreeSpaceCheck<'a>,
+    ) -> Result<GroupWritePlan<'a>, StorageError> {
+        let mut plan = GroupWritePlan { stored, has_room, appender: None, changes: Vec::new() };
         let mut rest = changes.into_iter().map(|(key, value)| (&key[..], value.as_deref())).peekable();
         while let Some(&(key, _)) = rest.peek() {
             let leaf = stored.leaf(key, false)?;
             let own = take_within(&leaf.layout, &mut rest);
             if stays_loose(&leaf.layout, &own) {
-                let loose = |(key, value): RowChange<'_>| Change {
-                    key: stored.key(Kind::Loose, key),
+                let loose = |(key, value): RowChange<'_>| SledChange {
+                    key: stored.key(SledKeyKind::Loose, key),
                     value: Some(tagged(value)),
                 };
                 plan.changes.extend(own.into_iter().map(loose));
@@ -65,11 +65,11 @@ impl<'a> Plan<'a> {
                 plan.pack(leaf, own, &mut rest)?;
             }
         }
-        let bytes = |change: &Change| change.key.len() + change.value.as_ref().map_or(0, Vec::len);
+        let bytes = |change: &SledChange| change.key.len() + change.value.as_ref().map_or(0, Vec::len);
         let for_sled = SLED_FACTOR * plan.changes.iter().map(bytes).sum::<usize>() as u64;
         let ready = match &mut plan.appender {
             Some(appender) => appender.keep(for_sled),
-            None => need_room(has_room, for_sled),
+            None => require_space(has_room, for_sled),
         };
         ready.map_err(|error| stored.failed(error))?;
         Ok(plan)
@@ -84,7 +84,7 @@ impl<'a> Plan<'a> {
         rest: &mut Peekable<impl Iterator<Item = RowChange<'c>>>,
     ) -> Result<(), StorageError> {
         let stored = self.stored;
-        let mut rows = Rows::default();
+        let mut rows = PackedRows::default();
         let mut replaced = Vec::new();
         loop {
             let changes = own.iter().map(|&(key, value)| (key, value));
@@ -98,25 +98,31 @@ impl<'a> Plan<'a> {
         let leaves = self.write_pages(&replaced[0].bounds.lower, &rows)?;
         // Add the leaves from last to first, so that each new leaf takes over its keys from an old page that
         // still serves all the remaining keys.
-        let add = |(lower, place): (&Vec<u8>, &Place)| Change {
-            key: stored.key(Kind::Leaf, lower),
+        let add = |(lower, place): (&Vec<u8>, &PageLocation)| SledChange {
+            key: stored.key(SledKeyKind::Leaf, lower),
             value: Some(place.to_bytes()),
         };
         self.changes.extend(leaves.iter().rev().map(add));
         let old = replaced.iter().map(|layout| &layout.bounds.lower[..]);
-        let gone =
-            old.filter(|lower| !leaves.contains_key(*lower)).map(|lower| stored.key(Kind::Leaf, lower));
-        let loose = replaced.iter().flat_map(Layout::loose).map(|(key, _)| stored.key(Kind::Loose, key));
-        self.changes.extend(gone.chain(loose).map(|key| Change { key, value: None }));
+        let gone = old
+            .filter(|lower| !leaves.contains_key(*lower))
+            .map(|lower| stored.key(SledKeyKind::Leaf, lower));
+        let loose =
+            replaced.iter().flat_map(LeafLayout::loose).map(|(key, _)| stored.key(SledKeyKind::Loose, key));
+        self.changes.extend(gone.chain(loose).map(|key| SledChange { key, value: None }));
         Ok(())
     }
 
     /// Splits rows into pages of roughly equal size and appends them. Returns their locations by lower bound.
     /// The first page's lower bound is `lower`.
-    fn write_pages(&mut self, lower: &[u8], rows: &Rows) -> Result<BTreeMap<Vec<u8>, Place>, StorageError> {
+    fn write_pages(
+        &mut self,
+        lower: &[u8],
+        rows: &PackedRows,
+    ) -> Result<BTreeMap<Vec<u8>, PageLocation>, StorageError> {
         let total = rows.bytes().len();
         let length = total.div_ceil(total.div_ceil(PAGE_BYTES).max(1));
-        let (mut leaves, mut lower, mut page) = (BTreeMap::new(), lower, Rows::default());
+        let (mut leaves, mut lower, mut page) = (BTreeMap::new(), lower, PackedRows::default());
         for (key, value) in rows.iter() {
             if !page.bytes().is_empty() && page.bytes().len() + stored_bytes(key, value) / 2 > length {
                 leaves.insert(lower.to_vec(), self.append(&std::mem::take(&mut page))?);
@@ -130,7 +136,7 @@ impl<'a> Plan<'a> {
         Ok(leaves)
     }
 
-    fn append(&mut self, page: &Rows) -> Result<Place, StorageError> {
+    fn append(&mut self, page: &PackedRows) -> Result<PageLocation, StorageError> {
         let failed = |error| self.stored.failed(error);
         let appender = match &mut self.appender {
             Some(appender) => appender,
@@ -141,7 +147,7 @@ impl<'a> Plan<'a> {
 
     /// Applies the planned changes. After a failure, the group must be checked again.
     pub(super) fn carry_out(self, applied: &AppliedRow) -> Result<(), StorageError> {
-        let head = Head { applied: applied.clone(), unfinished: self.changes };
+        let head = GroupHead { applied: applied.clone(), unfinished: self.changes };
         if !head.unfinished.is_empty() {
             head.write(self.stored)?;
         }
@@ -153,13 +159,13 @@ impl<'a> Plan<'a> {
 }
 
 fn take_within<'c>(
-    layout: &Layout,
+    layout: &LeafLayout,
     rest: &mut Peekable<impl Iterator<Item = RowChange<'c>>>,
 ) -> Vec<RowChange<'c>> {
     std::iter::from_fn(|| rest.next_if(|(key, _)| layout.bounds.ends_after(key))).collect()
 }
 
-fn stays_loose(layout: &Layout, changes: &[RowChange<'_>]) -> bool {
+fn stays_loose(layout: &LeafLayout, changes: &[RowChange<'_>]) -> bool {
     if changes.len() > LOOSE_ROWS_MAX {
         return false;
     }
@@ -167,48 +173,49 @@ fn stays_loose(layout: &Layout, changes: &[RowChange<'_>]) -> bool {
         layout.loose().chain(changes.iter().map(|&(key, value)| (key, value))).collect();
     let bytes: usize = loose.iter().map(|(key, value)| stored_bytes(key, value.unwrap_or_default())).sum();
     let deletions = loose.values().filter(|value| value.is_none()).count();
-    let frees_much =
-        |page: Place| DELETED_SHARE * deletions > page.rows as usize || page.length as usize > 2 * PAGE_BYTES;
+    let frees_much = |page: PageLocation| {
+        DELETED_SHARE * deletions > page.rows as usize || page.length as usize > 2 * PAGE_BYTES
+    };
     loose.len() <= LOOSE_ROWS_MAX && bytes <= LOOSE_BYTES_MAX && !layout.page.is_some_and(frees_much)
 }
 
 /// A group's head record: its applied row, and the changes that must still be made for the stored rows to
 /// match it.
-pub(super) struct Head {
+pub(super) struct GroupHead {
     applied: AppliedRow,
-    unfinished: Vec<Change>,
+    unfinished: Vec<SledChange>,
 }
 
-impl Head {
+impl GroupHead {
     /// Reads a group's head. Returns `None` if the group has no valid head.
-    pub(super) fn read(stored: &Stored) -> Result<Option<Head>, StorageError> {
-        let bytes = stored.database.read(|tree| tree.get(stored.key(Kind::Head, &[])))?;
-        Ok(bytes.and_then(|bytes| Head::parse(&bytes)))
+    pub(super) fn read(stored: &StoredGroup) -> Result<Option<GroupHead>, StorageError> {
+        let bytes = stored.database.read(|tree| tree.get(stored.key(SledKeyKind::Head, &[])))?;
+        Ok(bytes.and_then(|bytes| GroupHead::parse(&bytes)))
     }
 
-    fn parse(bytes: &[u8]) -> Option<Head> {
+    fn parse(bytes: &[u8]) -> Option<GroupHead> {
         let (length, rest) = bytes.split_first_chunk::<4>()?;
         let (applied, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
-        let change = |(key, value): (&[u8], &[u8])| Change {
+        let change = |(key, value): (&[u8], &[u8])| SledChange {
             key: key.to_vec(),
             value: untagged(value).map(<[u8]>::to_vec),
         };
-        let unfinished = Rows::parse(rest.to_vec())?.iter().map(change).collect();
-        Some(Head { applied: AppliedRow::from_bytes(applied)?, unfinished })
+        let unfinished = PackedRows::parse(rest.to_vec())?.iter().map(change).collect();
+        Some(GroupHead { applied: AppliedRow::from_bytes(applied)?, unfinished })
     }
 
-    fn write(&self, stored: &Stored) -> Result<(), StorageError> {
+    fn write(&self, stored: &StoredGroup) -> Result<(), StorageError> {
         let applied = self.applied.to_bytes();
-        let mut unfinished = Rows::default();
+        let mut unfinished = PackedRows::default();
         for change in &self.unfinished {
             unfinished.push(&change.key, &tagged(change.value.as_deref()));
         }
         let value = [&(applied.len() as u32).to_le_bytes()[..], &applied, unfinished.bytes()].concat();
-        stored.database.writer().set(&stored.key(Kind::Head, &[]), Some(&value)).map(drop)
+        stored.database.writer().set(&stored.key(SledKeyKind::Head, &[]), Some(&value)).map(drop)
     }
 
     /// Applies the unfinished changes. This is safe even if some of them have already been applied.
-    pub(super) fn finish(mut self, stored: &Stored) -> Result<AppliedRow, StorageError> {
+    pub(super) fn finish(mut self, stored: &StoredGroup) -> Result<AppliedRow, StorageError> {
         std::mem::take(&mut self.unfinished).iter().try_for_each(|change| stored.change(change))?;
         self.write(stored)?;
         Ok(self.applied)

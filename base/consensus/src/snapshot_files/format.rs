@@ -106,14 +106,14 @@ pub(super) fn read_page(
     let mut at = at;
     if at == 0 {
         let mut header = [0; 16];
-        At { file, at }.read_exact(&mut header).map_err(io_error)?;
+        PositionedReader { file, at }.read_exact(&mut header).map_err(io_error)?;
         check_version(path, &header)?;
         if header != encode_header(group) {
             return Err(damaged(path, "it is not a snapshot of this group"));
         }
         at = header.len() as u64;
     }
-    let mut reader = At { file, at };
+    let mut reader = PositionedReader { file, at };
     let length = read_u32(&mut reader).map_err(io_error)?;
     if length == 0 {
         return Ok(None);
@@ -140,7 +140,7 @@ pub(super) fn end(path: &Path, file: &File, group: GroupId) -> Option<u64> {
     // An empty snapshot has no page after its header.
     let at = at.max(encode_header(group).len() as u64) + 4;
     let mut rest = Vec::new();
-    At { file, at }.take((FOOTER_BYTES_MAX + TAIL_BYTES) as u64).read_to_end(&mut rest).ok()?;
+    PositionedReader { file, at }.take((FOOTER_BYTES_MAX + TAIL_BYTES) as u64).read_to_end(&mut rest).ok()?;
     // The footer's length is stored after the footer, so try each possible length.
     let is_footer = |length: &usize| {
         let (footer, tail) = rest.split_at(*length);
@@ -163,7 +163,7 @@ pub(super) fn read_pages(
         io::ErrorKind::UnexpectedEof => damaged(path, "too short"),
         _ => failed(path, &error),
     };
-    let mut reader = BufReader::with_capacity(1 << 20, At { file, at: 0 });
+    let mut reader = BufReader::with_capacity(1 << 20, PositionedReader { file, at: 0 });
     let mut header = [0; 16];
     reader.read_exact(&mut header).map_err(io_error)?;
     check_version(path, &header)?;
@@ -202,12 +202,12 @@ pub(super) fn read_pages(
 }
 
 /// A reader that keeps its own file offset, independent of other readers of the same file.
-struct At<'a> {
+struct PositionedReader<'a> {
     file: &'a File,
     at: u64,
 }
 
-impl Read for At<'_> {
+impl Read for PositionedReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let read = self.file.read_at(buffer, self.at)?;
         self.at += read as u64;

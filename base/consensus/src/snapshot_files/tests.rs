@@ -11,7 +11,7 @@ use super::*;
 const GROUP: GroupId = GroupId(3);
 
 fn open(directory: &Path) -> SnapshotFiles {
-    SnapshotFiles::open(directory.to_owned(), Space::new(directory)).unwrap()
+    SnapshotFiles::open(directory.to_owned(), StoreSpace::new(directory)).unwrap()
 }
 
 fn rows(n: u32) -> Vec<Row> {
@@ -63,7 +63,7 @@ fn read(files: &SnapshotFiles) -> Vec<Row> {
     try_read(files).unwrap()
 }
 
-fn install(files: &mut SnapshotFiles, at: At) -> Result<SnapshotMeta, StorageError> {
+fn install(files: &mut SnapshotFiles, at: SnapshotPosition) -> Result<SnapshotMeta, StorageError> {
     loop {
         if let Some(meta) = files.install(GROUP, at)? {
             return Ok(meta);
@@ -73,7 +73,7 @@ fn install(files: &mut SnapshotFiles, at: At) -> Result<SnapshotMeta, StorageErr
 }
 
 #[test]
-fn a_snapshot_reads_back_and_replaces_the_older() {
+fn snapshot_round_trips_and_replaces_the_older_one() {
     let directory = tempfile::tempdir().unwrap();
     let mut files = open(&directory.path().join("snapshots"));
     assert_eq!(files.latest(GROUP).unwrap(), None);
@@ -92,7 +92,7 @@ fn a_snapshot_reads_back_and_replaces_the_older() {
 }
 
 #[test]
-fn many_are_taken_at_once_and_none_of_a_group_that_is_gone() {
+fn concurrent_snapshots_complete_except_for_a_removed_group() {
     let directory = tempfile::tempdir().unwrap();
     let mut files = open(directory.path());
     for group in 0..100 {
@@ -119,7 +119,7 @@ fn many_are_taken_at_once_and_none_of_a_group_that_is_gone() {
 
 /// Simulates a snapshot that was abandoned on a full disk, followed by another after space was freed.
 #[test]
-fn what_is_left_of_a_snapshot_that_was_given_up_does_not_get_into_the_next() {
+fn abandoned_snapshot_does_not_corrupt_the_next_one() {
     let directory = tempfile::tempdir().unwrap();
     let mut files = open(directory.path());
     let mut given_up = files.writer(GROUP, 0).unwrap();
@@ -133,7 +133,7 @@ fn what_is_left_of_a_snapshot_that_was_given_up_does_not_get_into_the_next() {
 
 /// Earlier versions could leave extra bytes after the end of a snapshot.
 #[test]
-fn bytes_after_a_whole_snapshot_are_cut_off() {
+fn bytes_after_a_complete_snapshot_are_truncated() {
     let directory = tempfile::tempdir().unwrap();
     let mut files = open(directory.path());
     for rows in [Vec::new(), rows(5), rows(3000)] {
@@ -149,7 +149,7 @@ fn bytes_after_a_whole_snapshot_are_cut_off() {
 }
 
 #[test]
-fn any_flipped_or_missing_byte_is_noticed() {
+fn any_flipped_or_missing_byte_is_detected() {
     let directory = tempfile::tempdir().unwrap();
     let mut files = open(directory.path());
     let at = (1, 2);
@@ -182,7 +182,7 @@ fn any_flipped_or_missing_byte_is_noticed() {
 }
 
 #[test]
-fn other_versions_are_refused_in_one_line() {
+fn other_format_versions_are_rejected_with_a_clear_error() {
     let directory = tempfile::tempdir().unwrap();
     let mut files = open(directory.path());
     take(&mut files, 1, &rows(5));
@@ -197,7 +197,7 @@ fn other_versions_are_refused_in_one_line() {
 }
 
 #[test]
-fn pieces_make_the_same_snapshot_elsewhere_also_across_a_restart() {
+fn snapshot_transfer_resumes_after_a_restart() {
     let here = tempfile::tempdir().unwrap();
     let there = tempfile::tempdir().unwrap();
     let mut from = open(here.path());

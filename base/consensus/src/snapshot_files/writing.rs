@@ -14,21 +14,21 @@ use parking_lot::Mutex;
 
 use super::{failed, format, move_into_place, snapshot_path};
 use crate::directories::sync_directory;
-use crate::space::Space;
-use crate::workers::{UPKEEP, Wake};
+use crate::space::StoreSpace;
+use crate::workers::{MAINTENANCE, Wake};
 
 /// Number of bytes that are written and synced in one step. A longer sync would delay the log's syncs.
 const SYNC_BYTES: usize = 4 << 20;
 
-type Taken = (GroupId, Result<SnapshotMeta, StorageError>);
+type TakenSnapshotResult = (GroupId, Result<SnapshotMeta, StorageError>);
 /// A flag that cancels a snapshot, so that it is not moved into place. The lock is held while the snapshot is
 /// being moved into place.
-type GivenUp = Arc<Mutex<bool>>;
+type SnapshotCancelFlag = Arc<Mutex<bool>>;
 
 /// Writes the temporary file of a new snapshot. The file is removed on drop unless it has been moved into
 /// place.
 pub(crate) struct SnapshotWriter {
-    space: Arc<Space>,
+    space: Arc<StoreSpace>,
     file: File,
     path: PathBuf,
     destination: PathBuf,
@@ -41,7 +41,7 @@ pub(crate) struct SnapshotWriter {
 impl SnapshotWriter {
     pub(crate) fn create(
         directory: &Path,
-        space: &Arc<Space>,
+        space: &Arc<StoreSpace>,
         group: GroupId,
         freeing_bytes: u64,
     ) -> Result<Self, StorageError> {
@@ -67,7 +67,7 @@ impl SnapshotWriter {
         let page = format::encode_page(rows);
         self.row_bytes += rows.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum::<u64>();
         let more = (self.unwritten.len() + page.len()) as u64;
-        if !self.space.look().has_room(more, self.row_bytes <= self.freeing_bytes) {
+        if !self.space.check().has_room(more, self.row_bytes <= self.freeing_bytes) {
             return Err(StorageError::new("no room for a snapshot"));
         }
         let length =
@@ -108,19 +108,19 @@ impl Drop for SnapshotWriter {
 }
 
 /// The snapshots that workers are taking.
-pub(super) struct Writing {
+pub(super) struct SnapshotsInProgress {
     wake: Wake,
     /// The cancellation flag of each snapshot whose result is still wanted.
-    awaited: BTreeMap<GroupId, GivenUp>,
+    awaited: BTreeMap<GroupId, SnapshotCancelFlag>,
     running: usize,
-    reporter: mpsc::Sender<(GivenUp, Taken)>,
-    reports: mpsc::Receiver<(GivenUp, Taken)>,
+    reporter: mpsc::Sender<(SnapshotCancelFlag, TakenSnapshotResult)>,
+    reports: mpsc::Receiver<(SnapshotCancelFlag, TakenSnapshotResult)>,
 }
 
-impl Writing {
-    pub(super) fn new(wake: Wake) -> Writing {
+impl SnapshotsInProgress {
+    pub(super) fn new(wake: Wake) -> SnapshotsInProgress {
         let (reporter, reports) = mpsc::channel();
-        Writing { wake, awaited: BTreeMap::new(), running: 0, reporter, reports }
+        SnapshotsInProgress { wake, awaited: BTreeMap::new(), running: 0, reporter, reports }
     }
 
     pub(super) fn count(&self) -> usize {
@@ -129,12 +129,12 @@ impl Writing {
 
     pub(super) fn begin(&mut self, taking: Taking, writer: SnapshotWriter) -> Result<(), StorageError> {
         let group = taking.group();
-        let given_up = GivenUp::default();
+        let cancelled = SnapshotCancelFlag::default();
         self.forget(group);
         let reporter = self.reporter.clone();
         let wake = Arc::clone(&self.wake);
-        let theirs = Arc::clone(&given_up);
-        UPKEEP.run(move || {
+        let theirs = Arc::clone(&cancelled);
+        MAINTENANCE.run(move || {
             let write = std::panic::AssertUnwindSafe(|| write(taking, writer, &theirs));
             let panicked = |_| Err(StorageError::new("the worker of a snapshot has panicked"));
             let written = std::panic::catch_unwind(write).unwrap_or_else(panicked);
@@ -142,13 +142,13 @@ impl Writing {
             wake();
         })?;
         self.running += 1;
-        self.awaited.insert(group, given_up);
+        self.awaited.insert(group, cancelled);
         Ok(())
     }
 
     pub(super) fn give_up(&self, group: GroupId) {
-        if let Some(given_up) = self.awaited.get(&group) {
-            *given_up.lock() = true;
+        if let Some(cancelled) = self.awaited.get(&group) {
+            *cancelled.lock() = true;
         }
     }
 
@@ -159,11 +159,11 @@ impl Writing {
     }
 
     /// Removes and returns the results since the last call.
-    pub(super) fn taken(&mut self) -> Vec<Taken> {
+    pub(super) fn taken(&mut self) -> Vec<TakenSnapshotResult> {
         let mut taken = Vec::new();
-        while let Ok((given_up, (group, result))) = self.reports.try_recv() {
+        while let Ok((cancelled, (group, result))) = self.reports.try_recv() {
             self.running -= 1;
-            if self.awaited.get(&group).is_some_and(|awaited| Arc::ptr_eq(awaited, &given_up)) {
+            if self.awaited.get(&group).is_some_and(|awaited| Arc::ptr_eq(awaited, &cancelled)) {
                 self.awaited.remove(&group);
                 taken.push((group, result));
             }
@@ -172,7 +172,7 @@ impl Writing {
     }
 }
 
-impl Drop for Writing {
+impl Drop for SnapshotsInProgress {
     /// Cancels and waits for all workers, so that none moves a snapshot into place after the directory has
     /// been reopened.
     fn drop(&mut self) {
@@ -184,13 +184,13 @@ impl Drop for Writing {
 fn write(
     mut taking: Taking,
     mut writer: SnapshotWriter,
-    given_up: &Mutex<bool>,
+    cancelled: &Mutex<bool>,
 ) -> Result<SnapshotMeta, StorageError> {
-    let goes_on = |is_given_up: bool| {
-        if is_given_up { Err(StorageError::new("the snapshot was given up")) } else { Ok(()) }
+    let ensure_not_cancelled = |is_cancelled: bool| {
+        if is_cancelled { Err(StorageError::new("the snapshot was given up")) } else { Ok(()) }
     };
     let meta = loop {
-        goes_on(*given_up.lock())?;
+        ensure_not_cancelled(*cancelled.lock())?;
         writer.add(&taking.next_page()?)?;
         if let Some(meta) = taking.whole() {
             break meta.clone();
@@ -199,10 +199,10 @@ fn write(
     // Release the group's table now, because the group's changes cannot be written while it is held.
     drop(taking);
     writer.end(&meta)?;
-    let is_given_up = given_up.lock();
-    goes_on(*is_given_up)?;
+    let is_cancelled = cancelled.lock();
+    ensure_not_cancelled(*is_cancelled)?;
     writer.put_in_place(&meta)?;
-    drop(is_given_up);
+    drop(is_cancelled);
     writer.destination.parent().map_or(Ok(()), sync_directory)?;
     Ok(meta)
 }

@@ -22,21 +22,21 @@ pub(super) const STOPPED: &str = "this store has stopped";
 
 /// The reason for ending a stream, as one line of text.
 #[derive(Debug)]
-pub(super) struct Refusal(pub(super) String);
+pub(super) struct StreamCloseReason(pub(super) String);
 
-impl From<io::Error> for Refusal {
+impl From<io::Error> for StreamCloseReason {
     fn from(error: io::Error) -> Self {
-        Refusal(error.to_string())
+        StreamCloseReason(error.to_string())
     }
 }
 
-pub(super) fn refused(why: impl Into<String>) -> Refusal {
-    Refusal(why.into())
+pub(super) fn refused(why: impl Into<String>) -> StreamCloseReason {
+    StreamCloseReason(why.into())
 }
 
 /// Sends the peer the reason why the stream ends, and then drains the stream. Closing it with unread data
 /// would reset the connection and lose the message.
-pub(super) async fn say_farewell(mut stream: Socket, why: String) {
+pub(super) async fn send_farewell(mut stream: Socket, why: String) {
     let mut frame = BytesMut::new();
     frames::encode(&pb::PeerFarewell { why }, &mut frame);
     let part = async {
@@ -51,7 +51,7 @@ pub(super) async fn say_farewell(mut stream: Socket, why: String) {
 }
 
 /// Reads the peer's reason for ending the stream. Returns `None` if the stream ends without one.
-pub(super) async fn hear_farewell(stream: impl AsyncRead + Unpin) -> io::Result<Option<String>> {
+pub(super) async fn read_farewell(stream: impl AsyncRead + Unpin) -> io::Result<Option<String>> {
     let mut words = FramedRead::new(stream, Frames::<pb::PeerFarewell>::new(FAREWELL_BYTES_MAX));
     match words.next().await.transpose() {
         Ok(farewell) => Ok(farewell.map(|farewell| farewell.why.replace('\n', " "))),

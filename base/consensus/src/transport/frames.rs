@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_in_bits_is_whole_in_the_end() {
+    fn frames_are_reassembled_from_single_bytes() {
         let mut sent = BytesMut::new();
         let messages = [farewell("one"), farewell(""), farewell(&"long".repeat(100))];
         messages.iter().for_each(|message| encode(message, &mut sent));
@@ -106,7 +106,7 @@ mod tests {
 
     /// Flips each bit of a frame. The result is an error, or the decoder waits for more.
     #[test]
-    fn damage_is_noticed() {
+    fn flipped_bits_are_detected() {
         let mut sent = BytesMut::new();
         encode(&farewell("bye"), &mut sent);
         for bit in 0..sent.len() * 8 {
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_kept_for_a_frame_that_is_too_long() {
+    fn oversized_frame_is_rejected_without_allocating() {
         let mut bytes = BytesMut::from(&[0xff; 8][..]);
         let error = Frames::<pb::PeerFarewell>::new(100).decode(&mut bytes).unwrap_err();
         assert!(error.to_string().contains("too long"), "{error}");

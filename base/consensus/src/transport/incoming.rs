@@ -19,10 +19,10 @@ use tokio_util::codec::FramedRead;
 use tokio_util::sync::CancellationToken;
 
 use super::DECODED_BYTES_MAX;
-use super::farewell::{Refusal, STOPPED, refused, say_farewell};
+use super::farewell::{STOPPED, StreamCloseReason, refused, send_farewell};
 use super::frames::{self, Frames};
-use super::stream::{Intake, ROOM_UNITS};
-use crate::shared::Shared;
+use super::stream::{BUDGET_UNITS, Intake};
+use crate::shared::SharedStoreState;
 
 /// Maximum time to wait for the greeting on a new stream.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(5);
@@ -34,16 +34,16 @@ const REFUSED_MAX: usize = 64;
 /// Handles the streams from other stores on behalf of one store.
 #[derive(Clone)]
 pub struct PeerHandler {
-    store: Arc<Store>,
+    store: Arc<IncomingStreams>,
 }
 
-struct Store {
-    shared: Arc<Shared>,
+struct IncomingStreams {
+    shared: Arc<SharedStoreState>,
     /// A token that cancels the current stream of each peer. A new stream cancels the previous one.
     streams: Mutex<BTreeMap<StoreId, CancellationToken>>,
     /// The buffer budget of each peer. All streams of a peer share it, so unprocessed data from an old stream
     /// counts against the next stream.
-    rooms: Mutex<BTreeMap<StoreId, Arc<Semaphore>>>,
+    buffer_budgets: Mutex<BTreeMap<StoreId, Arc<Semaphore>>>,
     refused: Mutex<BTreeSet<(u64, String)>>,
 }
 
@@ -56,14 +56,14 @@ impl fmt::Debug for PeerHandler {
 /// Returns a handler that accepts the streams to all stores that share a port.
 pub fn peer_streams(handlers: Vec<PeerHandler>) -> Arc<dyn Streams> {
     let stores = handlers.into_iter().map(|handler| (handler.store.shared.store, handler)).collect();
-    Arc::new(Port { stores: Arc::new(stores) })
+    Arc::new(PeerPort { stores: Arc::new(stores) })
 }
 
-struct Port {
+struct PeerPort {
     stores: Arc<BTreeMap<StoreId, PeerHandler>>,
 }
 
-impl Streams for Port {
+impl Streams for PeerPort {
     fn magic(&self) -> [u8; MAGIC_BYTES] {
         frames::MAGIC
     }
@@ -86,12 +86,12 @@ impl Streams for Port {
                 Ok(None) => return,
                 Ok(Some((handler, from))) => {
                     let mut batches = greetings.map_decoder(|_| Frames::new(DECODED_BYTES_MAX));
-                    (handler.take_in(from, &mut batches, &stop).await, batches.into_inner())
+                    (handler.receive_stream(from, &mut batches, &stop).await, batches.into_inner())
                 }
                 Err(refusal) => (Err(refusal), greetings.into_inner()),
             };
-            if let Err(Refusal(why)) = ended {
-                say_farewell(stream, why).await;
+            if let Err(StreamCloseReason(why)) = ended {
+                send_farewell(stream, why).await;
             }
         })
     }
@@ -103,7 +103,7 @@ async fn greeted<'a>(
     stores: &'a BTreeMap<StoreId, PeerHandler>,
     greetings: &mut FramedRead<Socket, Frames<pb::PeerGreeting>>,
     guest: &eggs_daemon::server::Guest,
-) -> Result<Option<(&'a PeerHandler, StoreId)>, Refusal> {
+) -> Result<Option<(&'a PeerHandler, StoreId)>, StreamCloseReason> {
     let greeting = async {
         let mut magic = [0; MAGIC_BYTES];
         greetings.get_mut().read_exact(&mut magic).await?;
@@ -121,17 +121,21 @@ async fn greeted<'a>(
 }
 
 impl PeerHandler {
-    pub(crate) fn new(shared: Arc<Shared>) -> Self {
-        let store =
-            Store { shared, streams: Mutex::default(), rooms: Mutex::default(), refused: Mutex::default() };
+    pub(crate) fn new(shared: Arc<SharedStoreState>) -> Self {
+        let store = IncomingStreams {
+            shared,
+            streams: Mutex::default(),
+            buffer_budgets: Mutex::default(),
+            refused: Mutex::default(),
+        };
         PeerHandler { store: Arc::new(store) }
     }
 
     /// Checks a greeting, and returns the sending store if it is valid.
-    fn admit(&self, greeting: &pb::PeerGreeting) -> Result<StoreId, Refusal> {
+    fn admit(&self, greeting: &pb::PeerGreeting) -> Result<StoreId, StreamCloseReason> {
         let refusal = match self.check(greeting) {
             Ok(from) => {
-                self.store.shared.hear(from);
+                self.store.shared.record_message_from(from);
                 if !greeting.address.is_empty() {
                     self.store.shared.greeted_from(from, &greeting.address);
                 }
@@ -149,7 +153,7 @@ impl PeerHandler {
         Err(refusal)
     }
 
-    fn check(&self, greeting: &pb::PeerGreeting) -> Result<StoreId, Refusal> {
+    fn check(&self, greeting: &pb::PeerGreeting) -> Result<StoreId, StreamCloseReason> {
         let shared = &self.store.shared;
         if greeting.version != PROTOCOL_VERSION {
             return Err(refused(format!(
@@ -186,21 +190,21 @@ impl PeerHandler {
     }
 
     /// Reads a stream until it ends.
-    async fn take_in(
+    async fn receive_stream(
         &self,
         from: StoreId,
         batches: &mut FramedRead<Socket, Frames<pb::PeerBatch>>,
         stop: &CancellationToken,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), StreamCloseReason> {
         let replaced = CancellationToken::new();
         if let Some(before) = self.store.streams.lock().insert(from, replaced.clone()) {
             before.cancel();
         }
-        let room = {
-            let mut rooms = self.store.rooms.lock();
-            Arc::clone(rooms.entry(from).or_insert_with(|| Arc::new(Semaphore::new(ROOM_UNITS))))
+        let budget = {
+            let mut buffer_budgets = self.store.buffer_budgets.lock();
+            Arc::clone(buffer_budgets.entry(from).or_insert_with(|| Arc::new(Semaphore::new(BUDGET_UNITS))))
         };
-        let intake = Intake::new(Arc::clone(&self.store.shared), from, room);
+        let intake = Intake::new(Arc::clone(&self.store.shared), from, budget);
         let ended = intake.receive(batches, &replaced, stop).await;
         let mut streams = self.store.streams.lock();
         if !replaced.is_cancelled() {

@@ -11,7 +11,7 @@ use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::Notify;
 
 use super::{BATCH_BYTES_MAX, frames, label, snapshot_bytes};
-use crate::labels::Labels;
+use crate::labels::StoreLabels;
 use crate::peer_codec;
 
 /// Maximum size of the queue for one store. Further messages are dropped. A heartbeat waits behind the whole
@@ -20,8 +20,8 @@ const QUEUE_BYTES_MAX: usize = 16 << 20;
 const QUEUE_MESSAGES_MAX: usize = 65_536;
 
 /// The queue between the consensus thread, which pushes messages, and the task that owns the stream.
-pub(super) struct Link {
-    waiting: Mutex<Waiting>,
+pub(super) struct PeerLink {
+    waiting: Mutex<PeerSendQueue>,
     ready: Notify,
     dropped: metrics::Counter,
     sent: metrics::Counter,
@@ -31,15 +31,15 @@ pub(super) struct Link {
 }
 
 #[derive(Default)]
-struct Waiting {
+struct PeerSendQueue {
     heartbeat: Option<pb::PeerHeartbeat>,
     messages: VecDeque<(GroupId, PeerMessage)>,
     bytes: usize,
 }
 
-impl Waiting {
+impl PeerSendQueue {
     /// Removes and returns as many queued messages as fit in one batch.
-    fn take(&mut self) -> Option<Taken> {
+    fn take(&mut self) -> Option<OutgoingPeerBatch> {
         let heartbeat = self.heartbeat?;
         let mut bytes = 0;
         let mut messages = Vec::new();
@@ -59,12 +59,12 @@ impl Waiting {
     }
 }
 
-type Taken = (pb::PeerHeartbeat, Vec<(GroupId, PeerMessage)>);
+type OutgoingPeerBatch = (pb::PeerHeartbeat, Vec<(GroupId, PeerMessage)>);
 
-impl Link {
-    pub(super) fn new(own: &Labels, to: StoreId) -> Self {
+impl PeerLink {
+    pub(super) fn new(own: &StoreLabels, to: StoreId) -> Self {
         let peer = own.with_peer(label(to));
-        Link {
+        PeerLink {
             waiting: Mutex::default(),
             ready: Notify::new(),
             dropped: metrics::counter!("eggs_peer_messages_dropped_total", peer.iter()),
@@ -95,7 +95,7 @@ impl Link {
     }
 
     /// Encodes a batch as a frame, and updates the metrics.
-    fn frame(&self, (heartbeat, messages): Taken) -> BytesMut {
+    fn frame(&self, (heartbeat, messages): OutgoingPeerBatch) -> BytesMut {
         for (_, message) in &messages {
             if let Some((bytes, last)) = snapshot_bytes(message) {
                 self.snapshot_bytes.increment(bytes);
@@ -170,16 +170,16 @@ mod tests {
         }
     }
 
-    fn link() -> Link {
-        Link::new(&Labels::new("test", StoreId(2)), StoreId(1))
+    fn link() -> PeerLink {
+        PeerLink::new(&StoreLabels::new("test", StoreId(2)), StoreId(1))
     }
 
-    fn taken(link: &Link) -> Option<Taken> {
+    fn taken(link: &PeerLink) -> Option<OutgoingPeerBatch> {
         link.waiting.lock().take()
     }
 
     #[test]
-    fn batches_are_merged_and_cut_and_the_newest_heartbeat_stays() {
+    fn batches_are_merged_and_split_and_keep_the_newest_heartbeat() {
         let link = link();
         assert!(taken(&link).is_none());
         assert!(link.push(batch(1, 0, 0)));
@@ -226,7 +226,7 @@ mod tests {
 
     /// No frame is torn, lost or reordered while one thread pushes and another one writes.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn frames_stay_whole() {
+    async fn frames_arrive_intact_and_in_order() {
         for (encrypted, batches) in [(false, 3000), (true, 600)] {
             send_frames(encrypted, batches).await;
         }

@@ -17,10 +17,10 @@ use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use tokio_util::either::Either;
 
-use super::farewell::hear_farewell;
+use super::farewell::read_farewell;
 use super::frames;
-use super::link::{self, Link};
-use crate::shared::{Joined, Shared};
+use super::link::{self, PeerLink};
+use crate::shared::{ClusterCredentials, SharedStoreState};
 
 /// Timeout for one connection attempt. Connecting within a cluster takes one round trip. If it takes longer
 /// than this, packets were lost, and a new attempt succeeds sooner than the kernel's retransmissions, which
@@ -40,49 +40,54 @@ const BACKOFF_MAX: Duration = Duration::from_secs(1);
 const GOOD_STREAM: Duration = Duration::from_secs(2);
 
 /// The streams to all peers; owned by the consensus thread.
-pub(crate) struct Outbox {
-    shared: Arc<Shared>,
+pub(crate) struct PeerOutbox {
+    shared: Arc<SharedStoreState>,
     runtime: tokio::runtime::Handle,
-    peers: BTreeMap<StoreId, Peer>,
+    peers: BTreeMap<StoreId, OutgoingPeer>,
 }
 
-struct Peer {
-    link: Arc<Link>,
+struct OutgoingPeer {
+    link: Arc<PeerLink>,
     task: AbortHandle,
 }
 
-impl Drop for Peer {
+impl Drop for OutgoingPeer {
     fn drop(&mut self) {
         self.task.abort();
     }
 }
 
-impl Outbox {
-    pub(crate) fn new(shared: Arc<Shared>, runtime: tokio::runtime::Handle) -> Self {
-        Outbox { shared, runtime, peers: BTreeMap::new() }
+impl PeerOutbox {
+    pub(crate) fn new(shared: Arc<SharedStoreState>, runtime: tokio::runtime::Handle) -> Self {
+        PeerOutbox { shared, runtime, peers: BTreeMap::new() }
     }
 
     /// Queues a batch for a store. Returns false if its messages were dropped because the queue is full.
     pub(crate) fn send(&mut self, to: StoreId, batch: PeerBatch) -> bool {
         let peer = self.peers.entry(to).or_insert_with(|| {
-            let link = Arc::new(Link::new(&self.shared.labels, to));
-            let sender = Sender { shared: Arc::clone(&self.shared), link: Arc::clone(&link), to, told: None };
-            Peer { link, task: self.runtime.spawn(sender.run()).abort_handle() }
+            let link = Arc::new(PeerLink::new(&self.shared.labels, to));
+            let sender = PeerSender {
+                shared: Arc::clone(&self.shared),
+                link: Arc::clone(&link),
+                to,
+                last_logged_reason: None,
+            };
+            OutgoingPeer { link, task: self.runtime.spawn(sender.run()).abort_handle() }
         });
         peer.link.push(batch)
     }
 }
 
 /// The task that maintains the stream to one store.
-struct Sender {
-    shared: Arc<Shared>,
-    link: Arc<Link>,
+struct PeerSender {
+    shared: Arc<SharedStoreState>,
+    link: Arc<PeerLink>,
     to: StoreId,
     /// The last logged reason why a stream ended.
-    told: Option<String>,
+    last_logged_reason: Option<String>,
 }
 
-impl Sender {
+impl PeerSender {
     async fn run(mut self) {
         let mut joined = self.shared.joined.subscribe();
         let mut addresses = self.shared.addresses.subscribe();
@@ -90,7 +95,9 @@ impl Sender {
         loop {
             // The `else` branch is never taken, because both watch senders are in `shared`, which this task
             // keeps alive.
-            let Some((joined, address)) = self.whither(&mut joined, &mut addresses).await else { return };
+            let Some((joined, address)) = self.wait_for_destination(&mut joined, &mut addresses).await else {
+                return;
+            };
             self.link.wait().await;
             let started = Instant::now();
             tokio::select! {
@@ -101,12 +108,12 @@ impl Sender {
             }
             self.link.clear();
             let to = self.to;
-            self.shared.inbox.tell(|notices| {
+            self.shared.inbox.notify(|notices| {
                 notices.unreachable.insert(to);
             });
             if started.elapsed() > GOOD_STREAM {
                 backoff = BACKOFF_MIN;
-                self.told = None;
+                self.last_logged_reason = None;
             }
             tokio::select! {
                 () = tokio::time::sleep(jittered(backoff)) => backoff = (backoff * 2).min(BACKOFF_MAX),
@@ -116,11 +123,11 @@ impl Sender {
     }
 
     /// Waits until the cluster and the address of the peer are known.
-    async fn whither(
+    async fn wait_for_destination(
         &self,
-        joined: &mut watch::Receiver<Option<Joined>>,
+        joined: &mut watch::Receiver<Option<ClusterCredentials>>,
         addresses: &mut watch::Receiver<Arc<BTreeMap<StoreId, String>>>,
-    ) -> Option<(Joined, String)> {
+    ) -> Option<(ClusterCredentials, String)> {
         let joined = joined.wait_for(Option::is_some).await.ok()?.clone()?;
         let address = addresses.wait_for(|known| known.contains_key(&self.to)).await.ok()?;
         let address = address.get(&self.to)?.clone();
@@ -128,7 +135,7 @@ impl Sender {
     }
 
     /// Runs one stream from its greeting to its end, and returns why it ended.
-    async fn exchange(&self, joined: Joined, address: &str) -> String {
+    async fn exchange(&self, joined: ClusterCredentials, address: &str) -> String {
         let trust = Some(joined.secret.trust());
         let socket = match open_within(trust, &frames::MAGIC, SLOW_HOST_MAX, || connect(address)).await {
             Ok(socket) => socket,
@@ -152,30 +159,30 @@ impl Sender {
                 Err(error) => error,
             }
         };
-        let mut words = pin!(hear_farewell(reader));
+        let mut farewell = pin!(read_farewell(reader));
         let error = tokio::select! {
             biased;
             // Poll this branch first, so that the secret is not sent to a peer that is no longer allowed to
             // see it (WI-11, WI-14).
             why = joined.secret.trust().plain_ends(), if is_plain => return why.to_string(),
-            words = &mut words => return match words {
-                Ok(Some(words)) => words,
+            farewell = &mut farewell => return match farewell {
+                Ok(Some(farewell)) => farewell,
                 Ok(None) => "the peer ended the stream".to_owned(),
                 Err(error) => error.to_string(),
             },
             error = write => error,
         };
-        match tokio::time::timeout(FAREWELL_WAIT, words).await {
-            Ok(Ok(Some(words))) => words,
+        match tokio::time::timeout(FAREWELL_WAIT, farewell).await {
+            Ok(Ok(Some(farewell))) => farewell,
             _ => error.to_string(),
         }
     }
 
     /// Logs why a stream ended, unless the reason is the same as last time.
     fn ended(&mut self, address: &str, why: String) {
-        if self.told.as_ref() != Some(&why) {
+        if self.last_logged_reason.as_ref() != Some(&why) {
             tracing::warn!(host = self.shared.name, peer = %self.to, %address, %why, "no stream to the peer");
-            self.told = Some(why);
+            self.last_logged_reason = Some(why);
         }
     }
 }
@@ -206,7 +213,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn backoff_is_drawn_below_its_bound() {
+    fn jittered_backoff_stays_within_its_bounds() {
         for _ in 0..100 {
             let drawn = jittered(BACKOFF_MAX);
             assert!(drawn >= BACKOFF_MAX / 2 && drawn <= BACKOFF_MAX, "{drawn:?}");

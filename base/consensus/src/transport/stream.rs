@@ -13,31 +13,31 @@ use tokio::sync::Semaphore;
 use tokio_util::codec::FramedRead;
 use tokio_util::sync::CancellationToken;
 
-use super::farewell::{Refusal, STOPPED, refused};
+use super::farewell::{STOPPED, StreamCloseReason, refused};
 use super::frames::Frames;
 use super::{label, snapshot_bytes};
-use crate::inbox::Mail;
+use crate::inbox::PeerMail;
 use crate::peer_codec;
-use crate::shared::Shared;
+use crate::shared::SharedStoreState;
 
 /// Size of the read buffer for a peer's stream.
 const READ_BYTES: usize = 64 << 10;
 /// Idle timeout for a stream. An idle peer still sends heartbeats, so if no frame arrives for this long,
 /// either the peer's host has disappeared or the reader is waiting for bytes that a corrupt length announced.
-const SILENCE_MAX: Duration = Duration::from_secs(10);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time for which streams stay open after the port is told to close, so that commands in flight can be
 /// committed.
-const PARTING: Duration = Duration::from_millis(500);
-const ROOM_UNIT: usize = 1 << 10;
+const SHUTDOWN_GRACE: Duration = Duration::from_millis(500);
+const BUDGET_UNIT: usize = 1 << 10;
 /// Maximum amount of data from one peer that may wait for the consensus thread, in units of [`BUDGET_UNIT`].
 /// While the limit is reached, the stream is not read.
-pub(super) const ROOM_UNITS: usize = 16 << 10;
+pub(super) const BUDGET_UNITS: usize = 16 << 10;
 
 /// Forwards the batches from one stream to the consensus thread.
 pub(super) struct Intake {
-    shared: Arc<Shared>,
+    shared: Arc<SharedStoreState>,
     from: StoreId,
-    room: Arc<Semaphore>,
+    budget: Arc<Semaphore>,
     messages: metrics::Counter,
     bytes: metrics::Counter,
     snapshots: metrics::Counter,
@@ -45,13 +45,13 @@ pub(super) struct Intake {
 }
 
 impl Intake {
-    pub(super) fn new(shared: Arc<Shared>, from: StoreId, room: Arc<Semaphore>) -> Self {
+    pub(super) fn new(shared: Arc<SharedStoreState>, from: StoreId, budget: Arc<Semaphore>) -> Self {
         let own = shared.labels.clone();
         let peer = shared.labels.with_peer(label(from));
         Intake {
             shared,
             from,
-            room,
+            budget,
             messages: metrics::counter!("eggs_peer_messages_received_total", peer.iter()),
             bytes: metrics::counter!("eggs_peer_bytes_received_total", peer.iter()),
             snapshots: metrics::counter!("eggs_consensus_snapshots_received_total", own.iter()),
@@ -66,14 +66,14 @@ impl Intake {
         batches: &mut FramedRead<Socket, Frames<pb::PeerBatch>>,
         replaced: &CancellationToken,
         stop: &CancellationToken,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), StreamCloseReason> {
         // Enlarge the buffer, which was kept small until the greeting had been checked.
         let mut buffer = BytesMut::with_capacity(READ_BYTES);
         buffer.extend_from_slice(batches.read_buffer());
         *batches.read_buffer_mut() = buffer;
         let take_all = async {
             loop {
-                let batch = tokio::time::timeout(SILENCE_MAX, batches.next()).await;
+                let batch = tokio::time::timeout(IDLE_TIMEOUT, batches.next()).await;
                 match batch.map_err(|_| refused("the peer was silent"))? {
                     Some(Ok(_)) if replaced.is_cancelled() => {}
                     Some(Ok(batch)) => self.take(batch).await?,
@@ -88,22 +88,22 @@ impl Intake {
             // stream.
             () = replaced.cancelled() => Err(refused("another stream of the same store took its place")),
             () = self.shared.stopped.cancelled() => Err(refused(STOPPED)),
-            () = parting(stop, &self.shared) => Err(refused("this host is stopping")),
+            () = shutdown_grace(stop, &self.shared) => Err(refused("this host is stopping")),
             result = take_all => result,
         }
     }
 
     /// Converts the error from an invalid frame or a broken connection. Logs a warning for an invalid frame.
-    fn damaged(&self, error: io::Error) -> Refusal {
+    fn damaged(&self, error: io::Error) -> StreamCloseReason {
         if error.kind() == io::ErrorKind::InvalidData {
             tracing::warn!(host = self.shared.name, from = %self.from, %error, "ended the stream of a peer");
         }
         error.into()
     }
 
-    async fn take(&self, batch: pb::PeerBatch) -> Result<(), Refusal> {
+    async fn take(&self, batch: pb::PeerBatch) -> Result<(), StreamCloseReason> {
         let bytes = batch.encoded_len();
-        self.shared.hear(self.from);
+        self.shared.record_message_from(self.from);
         self.messages.increment(batch.messages.len() as u64);
         self.bytes.increment(bytes as u64);
         let decoded = peer_codec::decode_batch(self.from, self.shared.store, batch);
@@ -119,19 +119,19 @@ impl Intake {
         }
         let came = Instant::now();
         let wall = self.shared.clock.date();
-        let units = (bytes / ROOM_UNIT + 1).min(ROOM_UNITS);
+        let units = (bytes / BUDGET_UNIT + 1).min(BUDGET_UNITS);
         let units = u32::try_from(units).unwrap_or(u32::MAX);
-        let room = Arc::clone(&self.room).acquire_many_owned(units).await;
-        let room = room.map_err(|_| refused("this host is stopping"))?;
-        let mail = Mail { from: self.from, batch, bytes, came, wall, _room: room };
+        let budget = Arc::clone(&self.budget).acquire_many_owned(units).await;
+        let budget = budget.map_err(|_| refused("this host is stopping"))?;
+        let mail = PeerMail { from: self.from, batch, bytes, received_at: came, wall, _permit: budget };
         if self.shared.inbox.post(mail) { Ok(()) } else { Err(refused(STOPPED)) }
     }
 }
 
 /// Waits until the port should close, starts handing over the groups that this store leads, and allows some
 /// time for that.
-async fn parting(stop: &CancellationToken, shared: &Shared) {
+async fn shutdown_grace(stop: &CancellationToken, shared: &SharedStoreState) {
     stop.cancelled().await;
-    shared.inbox.tell(|notices| notices.hand_over = true);
-    tokio::time::sleep(PARTING).await;
+    shared.inbox.notify(|notices| notices.hand_over = true);
+    tokio::time::sleep(SHUTDOWN_GRACE).await;
 }

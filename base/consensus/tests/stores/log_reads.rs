@@ -33,7 +33,7 @@ async fn snapshot(handle: &Handle) -> pb::SnapshotPart {
 }
 
 #[tokio::test]
-async fn a_reader_keeps_its_entries_and_has_a_damaged_snapshot_replaced() {
+async fn log_reader_retains_entries_and_damaged_snapshot_is_replaced() {
     let directory = tempfile::tempdir().unwrap();
     let options = Options {
         name: "test",

@@ -59,7 +59,7 @@ fn log_bytes(directory: &Path) -> u64 {
 }
 
 #[tokio::test]
-async fn many_slow_groups_do_not_keep_the_log_long() {
+async fn log_stays_bounded_with_many_slow_groups() {
     let directory = tempfile::tempdir().unwrap();
     let options = Options {
         name: "test",

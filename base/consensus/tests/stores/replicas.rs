@@ -9,13 +9,13 @@ mod suspend;
 use std::time::Instant;
 
 use bytes::Bytes;
-use cluster::{Cluster, GROUP, OTHER, PATIENCE, eventually, reply};
+use cluster::{Cluster, GROUP, OTHER, TEST_TIMEOUT, eventually, reply};
 use eggs_consensus::{Applied, ConsensusError, GroupId};
 use eggs_consensus_core::TICK;
 use eggs_proto::{SessionId, pb};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn writes_are_replicated_and_followers_say_who_leads() {
+async fn writes_are_replicated_and_followers_report_the_leader() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader(GROUP).await;
     assert_eq!(cluster.write(GROUP, 1, b"a").await, reply(b"a"));
@@ -43,7 +43,7 @@ async fn writes_are_replicated_and_followers_say_who_leads() {
 /// A brief read runs on the caller's thread. It wakes the consensus thread for confirmation, instead of
 /// waiting for the next tick.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn brief_reads_are_confirmed_at_once() {
+async fn brief_reads_are_confirmed_without_waiting_for_a_tick() {
     const READS: u32 = 50;
     let mut cluster = Cluster::start(3).await;
     cluster.lead_from(GROUP, 0).await;
@@ -71,7 +71,7 @@ async fn brief_reads_are_confirmed_at_once() {
 
 /// Every group that a read accesses is confirmed, whether or not the caller listed it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn reads_of_many_groups_run_again_until_all_they_saw_is_confirmed() {
+async fn multi_group_read_reruns_until_all_groups_are_confirmed() {
     let mut cluster = Cluster::start(3).await;
     for group in [GROUP, OTHER] {
         cluster.lead_from(group, 0).await;
@@ -95,7 +95,7 @@ async fn reads_of_many_groups_run_again_until_all_they_saw_is_confirmed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_was_away_catches_up_also_from_another_address() {
+async fn offline_store_catches_up_at_a_new_address() {
     let mut cluster = Cluster::start(3).await;
     cluster.lead_from(GROUP, 0).await;
     cluster.write(GROUP, 1, b"a").await;
@@ -109,7 +109,7 @@ async fn who_was_away_catches_up_also_from_another_address() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn another_store_leads_and_gives_the_first_answer() {
+async fn new_leader_returns_the_original_reply_to_a_retry() {
     let mut cluster = Cluster::start(3).await;
     cluster.lead_from(GROUP, 0).await;
     assert_eq!(cluster.write(GROUP, 1, b"a").await, reply(b"a"));
@@ -174,7 +174,7 @@ async fn a_new_store_gets_a_snapshot_and_becomes_a_voter() {
 
 /// The store keeps running in this test, so only the handover can cause a leader change.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_store_that_prepares_to_stop_hands_over() {
+async fn hand_over_transfers_leadership() {
     let mut cluster = Cluster::start(3).await;
     cluster.lead_from(GROUP, 0).await;
     cluster.store(0).handle().hand_over();
@@ -185,13 +185,13 @@ async fn a_store_that_prepares_to_stop_hands_over() {
 
 /// A store without a quorum commits nothing, and no caller waits forever.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_minority_decides_nothing() {
+async fn minority_cannot_commit() {
     let mut cluster = Cluster::start(3).await;
     cluster.lead_from(GROUP, 0).await;
     cluster.isolate(1).await;
     cluster.isolate(2).await;
     let write = cluster.store(0).handle().write(GROUP, SessionId(1), 1, |_, _| Ok(Bytes::from_static(b"a")));
-    let answer = tokio::time::timeout(PATIENCE, write).await.unwrap();
+    let answer = tokio::time::timeout(TEST_TIMEOUT, write).await.unwrap();
     assert_eq!(answer, Err(ConsensusError::NotLeader { leader: None }));
     cluster.heal(1).await;
     eventually("two lead again", async || {
@@ -203,7 +203,7 @@ async fn a_minority_decides_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn groups_at_rest_go_to_sleep_and_wake_when_asked() {
+async fn idle_groups_sleep_and_wake_on_request() {
     let mut cluster = Cluster::start(3).await;
     let asleep = |status: &eggs_consensus::GroupStatus| status.asleep;
     eventually("all sleep", async || {

@@ -53,7 +53,7 @@ fn machine_of(group: GroupId) -> Option<Append> {
 
 type Events = mpsc::UnboundedReceiver<Event<Bytes>>;
 
-fn start_told(options: &Options) -> (Handle, Runner, Events) {
+fn start_with_events(options: &Options) -> (Handle, Runner, Events) {
     let (sender, events) = mpsc::unbounded_channel();
     let (handle, runner) = spawn(options, machine_of, move |event| drop(sender.send(event))).unwrap();
     handle.found((0..300).map(|group| (GroupId(group), vec![STORE])).collect());
@@ -66,7 +66,7 @@ async fn start(directory: &Path) -> (Handle, Runner) {
 }
 
 async fn start_with(options: &Options) -> (Handle, Runner) {
-    let (handle, runner, mut events) = start_told(options);
+    let (handle, runner, mut events) = start_with_events(options);
     let mut led = 0;
     while led < 256 {
         if let Event::Role(_, Role::Leader { .. }) = events.recv().await.unwrap() {
@@ -124,7 +124,7 @@ fn crash(runner: Runner, directory: &Path) {
 }
 
 #[tokio::test]
-async fn answers_once_and_survives_restarts() {
+async fn writes_are_deduplicated_across_restarts() {
     let directory = tempfile::tempdir().unwrap();
     let (handle, runner) = start(directory.path()).await;
     assert_eq!(write(&handle, 3, 1, b"a").await, reply(b"a"));
@@ -150,7 +150,7 @@ async fn answers_once_and_survives_restarts() {
 
 /// Tests `write_each_time`, which the coordinator uses.
 #[tokio::test]
-async fn what_is_logged_each_time_is_not_refused_while_it_is_on_its_way() {
+async fn write_each_time_retry_gets_busy_while_first_attempt_is_in_flight() {
     let directory = tempfile::tempdir().unwrap();
     let (handle, runner) = start(directory.path()).await;
     let send = |prepared: Result<&'static str, &'static str>| {
@@ -166,7 +166,7 @@ async fn what_is_logged_each_time_is_not_refused_while_it_is_on_its_way() {
 
 /// A retry could otherwise be rejected because the disk has filled up since the first attempt.
 #[tokio::test]
-async fn what_is_on_its_way_is_not_refused_when_it_is_sent_again() {
+async fn retry_gets_busy_while_first_attempt_is_in_flight() {
     let directory = tempfile::tempdir().unwrap();
     let (handle, runner) = start(directory.path()).await;
     let first = handle.write(GroupId(3), SessionId(1), 1, |_, _| Ok(Bytes::from_static(b"a")));
@@ -180,7 +180,7 @@ async fn what_is_on_its_way_is_not_refused_when_it_is_sent_again() {
 
 /// Each run writes less than the amount that triggers a snapshot.
 #[tokio::test]
-async fn the_log_of_many_short_runs_is_cut_as_that_of_a_long_one() {
+async fn log_growth_across_restarts_triggers_a_snapshot() {
     let directory = tempfile::tempdir().unwrap();
     for sequence in 1..=8 {
         let (handle, runner) = start(directory.path()).await;
@@ -198,7 +198,7 @@ async fn the_log_of_many_short_runs_is_cut_as_that_of_a_long_one() {
 }
 
 #[tokio::test]
-async fn state_that_is_gone_or_damaged_is_rebuilt() {
+async fn missing_or_damaged_state_is_rebuilt() {
     let directory = tempfile::tempdir().unwrap();
     let state = directory.path().join("state");
     let (handle, runner) = start(directory.path()).await;
@@ -240,7 +240,7 @@ async fn state_that_is_gone_or_damaged_is_rebuilt() {
 }
 
 #[tokio::test]
-async fn a_damaged_snapshot_whose_log_is_cut_is_an_error_not_an_empty_group() {
+async fn missing_snapshot_of_a_truncated_log_is_an_error() {
     let directory = tempfile::tempdir().unwrap();
     let (handle, runner) = start(directory.path()).await;
     write(&handle, 5, 1, b"a").await;
@@ -256,7 +256,7 @@ async fn a_damaged_snapshot_whose_log_is_cut_is_an_error_not_an_empty_group() {
 }
 
 #[tokio::test]
-async fn records_that_were_acknowledged_and_are_damaged_are_an_error() {
+async fn damaged_acknowledged_records_are_an_error() {
     let directory = tempfile::tempdir().unwrap();
     let (handle, runner) = start(directory.path()).await;
     let path = directory.path().join("log/0000000000000001.raftlog");
@@ -286,7 +286,7 @@ async fn records_that_were_acknowledged_and_are_damaged_are_an_error() {
 /// raft-engine caches the last block that a thread has read from any log. In this test, the blocks of two
 /// logs are at the same offsets.
 #[tokio::test]
-async fn logs_that_one_thread_opens_are_not_mixed_up() {
+async fn logs_opened_by_one_thread_are_not_mixed_up() {
     let directories = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
     for (directory, command) in directories.iter().zip([b"a", b"b"]) {
         let (handle, runner) = start(directory.path()).await;
@@ -306,9 +306,9 @@ async fn logs_that_one_thread_opens_are_not_mixed_up() {
 }
 
 #[tokio::test]
-async fn effects_follow_the_role_they_are_for() {
+async fn effects_are_delivered_after_the_leader_role_event() {
     let directory = tempfile::tempdir().unwrap();
-    let (handle, runner, mut events) = start_told(&options(directory.path()));
+    let (handle, runner, mut events) = start_with_events(&options(directory.path()));
     let group = GroupId(3);
     let mut of_group = Vec::new();
     for (sequence, command) in [&b"a"[..], b"b"].into_iter().enumerate() {
@@ -349,19 +349,19 @@ fn switches(name: &str) -> u64 {
 /// No consensus thread runs while there are no requests, and brief reads do not wake one. (sled and
 /// raft-engine have their own timers.)
 #[tokio::test]
-async fn a_store_alone_sleeps() {
+async fn idle_store_without_peers_sleeps() {
     const READS: u64 = 1000;
     let directory = tempfile::tempdir().unwrap();
     let (handle, runner) = start_with(&Options { name: "rest", ..options(directory.path()) }).await;
     write(&handle, 3, 1, b"a").await;
     // Wait until the state has been written to files. A thread that keeps ticking would never get below the
     // limit, because each sample spans fifteen ticks.
-    let mut looks = Vec::new();
-    while looks.last().is_none_or(|&switched| switched > 3) {
-        assert!(looks.len() < 40, "no rest: {looks:?} switches");
+    let mut samples = Vec::new();
+    while samples.last().is_none_or(|&switched| switched > 3) {
+        assert!(samples.len() < 40, "no rest: {samples:?} switches");
         let before = switches("rest-consensus");
         tokio::time::sleep(std::time::Duration::from_millis(1500)).await;
-        looks.push(switches("rest-consensus") - before);
+        samples.push(switches("rest-consensus") - before);
     }
     let before = switches("rest-consensus");
     for _ in 0..READS {
@@ -374,7 +374,7 @@ async fn a_store_alone_sleeps() {
 
 /// A read sees all writes that were acknowledged before it, whichever thread it runs on.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn reads_see_all_writes_that_were_answered() {
+async fn reads_see_all_acknowledged_writes() {
     const WRITES: usize = 300;
     let directory = tempfile::tempdir().unwrap();
     let (handle, runner) = start(directory.path()).await;

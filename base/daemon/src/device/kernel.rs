@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{AtFlags, CWD, StatxFlags};
 
-use super::Storage;
+use super::BackingStorage;
 
 /// Maximum number of device layers to follow, for example from a loop device through LUKS and LVM to a
 /// partition.
@@ -29,15 +29,15 @@ const LAYERS_MAX: u32 = 16;
 /// The kernel's limit for the value of an extended attribute.
 const XATTR_BYTES_MAX: usize = 64 << 10;
 
-pub(super) struct Kernel<'a> {
+pub(super) struct KernelDeviceInfo<'a> {
     /// The directory with `sys`, `proc`, `run` and `dev`. It is `/` except in tests.
     root: &'a Path,
-    mounts: Vec<Mount>,
+    mounts: Vec<MountinfoEntry>,
 }
 
 /// A line of `/proc/self/mountinfo`.
 #[derive(Debug)]
-struct Mount {
+struct MountinfoEntry {
     id: u64,
     /// The device number of the file system, as `MAJOR:MINOR`. In mountinfo, unlike in `stat`, all subvolumes
     /// of a btrfs have the same number.
@@ -47,18 +47,21 @@ struct Mount {
     source: PathBuf,
 }
 
-impl Kernel<'_> {
-    pub fn new(root: &Path) -> Kernel<'_> {
+impl KernelDeviceInfo<'_> {
+    pub fn new(root: &Path) -> KernelDeviceInfo<'_> {
         let mounts = std::fs::read(root.join("proc/self/mountinfo")).unwrap_or_default();
-        Kernel { root, mounts: mounts.split(|&byte| byte == b'\n').filter_map(parse_mount).collect() }
+        KernelDeviceInfo {
+            root,
+            mounts: mounts.split(|&byte| byte == b'\n').filter_map(parse_mount).collect(),
+        }
     }
 
     /// Returns the storage behind `path`, or `None` if the path does not exist.
-    pub fn storage_of(&self, path: &Path) -> Option<Storage> {
+    pub fn storage_of(&self, path: &Path) -> Option<BackingStorage> {
         self.follow_path(path, LAYERS_MAX)
     }
 
-    fn follow_path(&self, path: &Path, layers: u32) -> Option<Storage> {
+    fn follow_path(&self, path: &Path, layers: u32) -> Option<BackingStorage> {
         let layers = layers.checked_sub(1)?;
         let number = path.metadata().ok()?.dev();
         let name = number_name(number);
@@ -73,7 +76,7 @@ impl Kernel<'_> {
     }
 
     /// Returns the mount that contains the canonical path `path`.
-    fn mount_of(&self, path: &Path) -> Option<&Mount> {
+    fn mount_of(&self, path: &Path) -> Option<&MountinfoEntry> {
         let stat = rustix::fs::statx(CWD, path, AtFlags::empty(), StatxFlags::MNT_ID).ok();
         let id =
             stat.filter(|stat| stat.stx_mask & StatxFlags::MNT_ID.bits() != 0).map(|stat| stat.stx_mnt_id);
@@ -85,7 +88,7 @@ impl Kernel<'_> {
 
     /// Returns the storage of a file system whose device number does not belong to a block device. Returns
     /// `None` if the mount's source names neither a device nor a pool.
-    fn follow_mount(&self, mount: &Mount, layers: u32) -> Option<Storage> {
+    fn follow_mount(&self, mount: &MountinfoEntry, layers: u32) -> Option<BackingStorage> {
         let file_system = &mount.file_system;
         if mount.kind == "zfs" {
             let pool = pool_name(mount.source.iter().next()?);
@@ -100,7 +103,7 @@ impl Kernel<'_> {
     }
 
     /// Returns the combined storage of all visible branches of the mergerfs that contains `path`.
-    fn follow_union(&self, path: &Path, layers: u32) -> Option<Storage> {
+    fn follow_union(&self, path: &Path, layers: u32) -> Option<BackingStorage> {
         let mut value = vec![0; XATTR_BYTES_MAX];
         let length = path.ancestors().find_map(|top| {
             rustix::fs::getxattr(top.join(".mergerfs"), "user.mergerfs.srcmounts", &mut value[..]).ok()
@@ -179,8 +182,8 @@ impl Kernel<'_> {
     }
 }
 
-fn storage(drive: String, file_system: &str, pool: &str) -> Storage {
-    Storage {
+fn storage(drive: String, file_system: &str, pool: &str) -> BackingStorage {
+    BackingStorage {
         boot: None,
         drives: [drive].into(),
         file_systems: [file_system.to_owned()].into(),
@@ -218,7 +221,7 @@ fn line_of(file: &Path) -> Option<String> {
 }
 
 /// Parses `ID PARENT MAJOR:MINOR ROOT POINT OPTIONS… - KIND SOURCE OPTIONS`.
-fn parse_mount(line: &[u8]) -> Option<Mount> {
+fn parse_mount(line: &[u8]) -> Option<MountinfoEntry> {
     let text = |field: &[u8]| String::from_utf8_lossy(field).into_owned();
     let mut fields = line.split(|&byte| byte == b' ');
     let id = text(fields.next()?).parse().ok()?;
@@ -226,7 +229,7 @@ fn parse_mount(line: &[u8]) -> Option<Mount> {
     let point = unescaped(fields.nth(1)?);
     let mut fields = fields.skip_while(|field| *field != b"-").skip(1);
     let kind = text(fields.next()?);
-    Some(Mount { id, file_system, point, kind, source: unescaped(fields.next()?) })
+    Some(MountinfoEntry { id, file_system, point, kind, source: unescaped(fields.next()?) })
 }
 
 /// Decodes a mountinfo field, in which the kernel escapes blanks and backslashes in octal, as in `\040`.
@@ -298,11 +301,11 @@ mod tests {
         }
 
         fn drive(&self, device: &str) -> String {
-            Kernel::new(self.0.path()).drive_of(device, LAYERS_MAX)
+            KernelDeviceInfo::new(self.0.path()).drive_of(device, LAYERS_MAX)
         }
 
-        fn mounted_at(&self, path: &str) -> Option<Storage> {
-            let kernel = Kernel::new(self.0.path());
+        fn mounted_at(&self, path: &str) -> Option<BackingStorage> {
+            let kernel = KernelDeviceInfo::new(self.0.path());
             kernel.follow_mount(kernel.mount_of(Path::new(path)).unwrap(), LAYERS_MAX)
         }
     }
@@ -320,7 +323,7 @@ mod tests {
         machine.add("907:1", "loop1", &[]);
         machine.write("sys/devices/loop1/loop/backing_file", "/not/in/this/container");
 
-        let of_file = Kernel::new(machine.0.path()).storage_of(machine.0.path()).unwrap();
+        let of_file = KernelDeviceInfo::new(machine.0.path()).storage_of(machine.0.path()).unwrap();
         for (device, drive) in [
             ("908:2", "908:0"),
             ("953:1", "908:0"),
@@ -385,7 +388,10 @@ mod tests {
                 "{path}"
             );
         }
-        assert_eq!(Kernel::new(machine.0.path()).mount_of(Path::new("/none/my home/x")).unwrap().id, 2);
+        assert_eq!(
+            KernelDeviceInfo::new(machine.0.path()).mount_of(Path::new("/none/my home/x")).unwrap().id,
+            2
+        );
     }
 
     #[test]

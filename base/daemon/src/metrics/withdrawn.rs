@@ -25,9 +25,9 @@ pub(super) fn without_unknown(page: &str) -> String {
 }
 
 /// Wraps the exporter's recorder, and also records every gauge in [`GAUGES`].
-pub(super) struct Listing(pub PrometheusRecorder);
+pub(super) struct GaugeTrackingRecorder(pub PrometheusRecorder);
 
-impl Recorder for Listing {
+impl Recorder for GaugeTrackingRecorder {
     fn describe_counter(&self, name: KeyName, unit: Option<Unit>, meaning: SharedString) {
         self.0.describe_counter(name, unit, meaning);
     }

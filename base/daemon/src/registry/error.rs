@@ -78,6 +78,6 @@ pub enum JoinError {
     Stopped { address: String },
 }
 
-pub(super) fn nonsense(address: &str, reason: &str) -> RegistryCallError {
+pub(super) fn unexpected_reply(address: &str, reason: &str) -> RegistryCallError {
     RegistryCallError::Nonsense { address: address.to_owned(), reason: reason.to_owned() }
 }

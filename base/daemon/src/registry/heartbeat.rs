@@ -10,8 +10,8 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::error::nonsense;
-use super::retry::{Complaints, EAGER, RETRY, eager, jittered};
+use super::error::unexpected_reply;
+use super::retry::{EAGER, RETRY, ThrottledFailureLog, eager, jittered};
 use super::{Registry, RegistryCallError};
 
 /// How long a registration conflict is tolerated at startup. Shuckle rejects a store or disk that was
@@ -77,7 +77,7 @@ impl Registry {
         news: &Notify,
         stop: CancellationToken,
     ) -> Result<(), RegistryCallError> {
-        let mut complaints = Complaints::default();
+        let mut complaints = ThrottledFailureLog::default();
         let mut registered = Some(registered);
         let started = Instant::now();
         loop {
@@ -92,7 +92,7 @@ impl Registry {
             };
             let result = match answer {
                 Ok(Answer::Registered(answer)) => Ok(answer),
-                Ok(_) => Err(nonsense(&self.addresses(), "its reply is not a registration")),
+                Ok(_) => Err(unexpected_reply(&self.addresses(), "its reply is not a registration")),
                 Err(error) => Err(error),
             };
             let again = match &result {
@@ -108,7 +108,7 @@ impl Registry {
             let unhurried = result.as_ref().map_or_else(RegistryCallError::is_conflict, |_| true);
             match result {
                 Ok(_) => {
-                    complaints = Complaints::default();
+                    complaints = ThrottledFailureLog::default();
                     if let Some(registered) = registered.take() {
                         registered();
                     }

@@ -9,7 +9,7 @@ use eggs_proto::pb::registry_reply::Result as Answer;
 use eggs_proto::pb::registry_request::Op;
 use eggs_proto::pb::registry_service_client::RegistryServiceClient;
 use eggs_proto::{ClusterId, GroupId, RegistryError, ServiceError, pb};
-use eggs_wire::{Asker, Channel, Patience, RequestLimits, SLOW_HOST_MAX, has_other_secret, reason};
+use eggs_wire::{AdaptiveHedging, Asker, Channel, RequestLimits, SLOW_HOST_MAX, has_other_secret, reason};
 use eggs_wire_core::ask::{Link as _, Outcome};
 use eggs_wire_core::leaders::{Leaders, Target};
 use eggs_wire_core::replies::refused_by_registry;
@@ -17,8 +17,8 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use super::error::nonsense;
-use super::retry::{Complaints, RETRY, jittered};
+use super::error::unexpected_reply;
+use super::retry::{RETRY, ThrottledFailureLog, jittered};
 use super::{JoinError, RegistryCallError, remembered};
 use crate::channel::{self, AddressError};
 use crate::secret::Secret;
@@ -36,32 +36,32 @@ const CLIENTS_MAX: usize = 32;
 
 /// The known replicas of shuckle.
 #[derive(Debug)]
-pub(super) struct Replicas {
+pub(super) struct ShuckleReplicas {
     /// The addresses from the settings and from earlier runs. Never empty and never changed.
     given: Vec<String>,
     pub(super) secret: Option<Secret>,
     /// The cluster that this daemon's data belongs to, if any.
     expected: Option<ClusterId>,
     asker: Asker,
-    patience: Patience,
+    patience: AdaptiveHedging,
     /// The timing state for long requests. It is separate because their duration does not show how busy the
     /// registry is.
-    long_patience: Patience,
+    long_patience: AdaptiveHedging,
     clients: Mutex<BTreeMap<String, RegistryServiceClient<Channel>>>,
 }
 
-impl std::fmt::Display for Replicas {
+impl std::fmt::Display for ShuckleReplicas {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(&self.given.join(", "))
     }
 }
 
-impl Replicas {
+impl ShuckleReplicas {
     pub(super) fn new(
         addresses: &[String],
         secret: Option<Secret>,
         expected: Option<ClusterId>,
-    ) -> Result<Replicas, JoinError> {
+    ) -> Result<ShuckleReplicas, JoinError> {
         let mut given: Vec<String> = Vec::new();
         for address in remembered::with_remembered(addresses) {
             if !given.contains(&address) {
@@ -69,13 +69,13 @@ impl Replicas {
             }
         }
         let asker = Asker::new(Leaders::new(&given, 0));
-        let replicas = Replicas {
+        let replicas = ShuckleReplicas {
             given,
             secret,
             expected,
             asker,
-            patience: Patience::new(HEDGE_AFTER),
-            long_patience: Patience::new(LONG_HEDGE_AFTER),
+            patience: AdaptiveHedging::new(HEDGE_AFTER),
+            long_patience: AdaptiveHedging::new(LONG_HEDGE_AFTER),
             clients: Mutex::default(),
         };
         for address in &replicas.given {
@@ -123,13 +123,13 @@ impl Replicas {
         op: &Op,
         limits: RequestLimits,
     ) -> Result<(String, Answer), RegistryCallError> {
-        let failures = &Failures::default();
+        let failures = &ReplicaFailures::default();
         let patience = if super::is_long(op) { &self.long_patience } else { &self.patience };
         let attempt = |address: Arc<str>, pass_on| {
             self.attempt(address, pb::RequestHeader { pass_on, ..header.clone() }, op.clone(), failures)
         };
         let answer = patience.ask(&self.asker, Target::Leader(GroupId::SHUCKLE), limits, attempt).await;
-        match answer.unwrap_or_else(|_| Err(failures.worst().unwrap_or_else(|| self.silent()))) {
+        match answer.unwrap_or_else(|_| Err(failures.most_informative().unwrap_or_else(|| self.silent()))) {
             Err(RegistryCallError::Refused { address, mut error })
                 if error.code == RegistryError::Unauthorized.code() =>
             {
@@ -154,7 +154,7 @@ impl Replicas {
         address: Arc<str>,
         header: pb::RequestHeader,
         op: Op,
-        failures: &Failures,
+        failures: &ReplicaFailures,
     ) -> Outcome<Result<(String, Answer), RegistryCallError>> {
         let client = match self.client(&address) {
             Ok(client) => client,
@@ -208,7 +208,7 @@ impl Replicas {
         stop: &CancellationToken,
     ) -> Result<T, JoinError> {
         let stopped = || JoinError::Stopped { address: self.to_string() };
-        let mut complaints = Complaints::default();
+        let mut complaints = ThrottledFailureLog::default();
         loop {
             let answered = tokio::select! {
                 answered = request() => answered,
@@ -238,9 +238,9 @@ fn timed_out(address: &str, timeout: Duration) -> RegistryCallError {
 
 /// The last error from each replica during one request.
 #[derive(Debug, Default)]
-struct Failures(Mutex<Vec<RegistryCallError>>);
+struct ReplicaFailures(Mutex<Vec<RegistryCallError>>);
 
-impl Failures {
+impl ReplicaFailures {
     fn note(&self, error: RegistryCallError) {
         let mut failures = self.0.lock();
         failures.retain(|other| other.address() != error.address());
@@ -252,7 +252,7 @@ impl Failures {
     }
 
     /// Returns the most informative error.
-    fn worst(&self) -> Option<RegistryCallError> {
+    fn most_informative(&self) -> Option<RegistryCallError> {
         let failures = self.0.lock();
         // A replica checks the secret before it replies that it is not the leader or has no cluster yet, so
         // those replies mean that it accepted the secret. A single replica can mislead: it may have been
@@ -289,7 +289,7 @@ pub fn greet(address: &str, channel: Channel) -> BoxFuture<'_, Result<pb::HelloR
         let reply = reply.await.map_err(|_| timed_out(address, GREET_TIMEOUT))??;
         match answer_in(address, reply)? {
             Answer::Hello(hello) => Ok(hello),
-            _ => Err(nonsense(address, "its reply is not a greeting")),
+            _ => Err(unexpected_reply(address, "its reply is not a greeting")),
         }
     })
 }
@@ -303,7 +303,7 @@ async fn call(
     let unreachable = |reason: String| RegistryCallError::Unreachable { address: address.to_owned(), reason };
     let request = pb::RegistryRequest { header: Some(header), op: Some(op) };
     let reply = client.call(request).await.map_err(|status| match status.code() {
-        tonic::Code::Unimplemented => nonsense(address, "it is not a shuckle"),
+        tonic::Code::Unimplemented => unexpected_reply(address, "it is not a shuckle"),
         // A closed cluster replies `Unauthenticated` to a process that presents no pass.
         code if code == tonic::Code::Unauthenticated || has_other_secret(&status) => {
             let error = pb::Error { message: reason(&status), ..RegistryError::Unauthorized.bare() };
@@ -318,7 +318,7 @@ fn answer_in(address: &str, reply: pb::RegistryReply) -> Result<Answer, Registry
     match reply.result {
         Some(Answer::Error(error)) => Err(RegistryCallError::Refused { address: address.to_owned(), error }),
         Some(answer) => Ok(answer),
-        None => Err(nonsense(address, "an empty answer")),
+        None => Err(unexpected_reply(address, "an empty answer")),
     }
 }
 
@@ -347,10 +347,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_round_in_vain_ends_with_the_error_that_says_most() {
+    fn failed_round_returns_the_most_informative_error() {
         use RegistryError::{Busy, NotLeader, Unauthorized, WrongCluster};
-        let worst = |replicas: &[Option<RegistryError>]| {
-            let failures = Failures::default();
+        let most_informative = |replicas: &[Option<RegistryError>]| {
+            let failures = ReplicaFailures::default();
             for (at, refusal) in replicas.iter().enumerate() {
                 let address = format!("h{at}:1");
                 failures.note(match refusal {
@@ -358,25 +358,25 @@ mod tests {
                     None => RegistryCallError::Unreachable { address, reason: "away".to_owned() },
                 });
             }
-            let worst = failures.worst().unwrap();
-            (worst.refusal(), worst.is_fatal())
+            let most_informative = failures.most_informative().unwrap();
+            (most_informative.refusal(), most_informative.is_fatal())
         };
-        assert_eq!(worst(&[Some(NotLeader), Some(Busy), None]), (None, false));
-        assert_eq!(worst(&[Some(NotLeader), Some(Busy), Some(NotLeader)]), (Some(Busy), false));
+        assert_eq!(most_informative(&[Some(NotLeader), Some(Busy), None]), (None, false));
+        assert_eq!(most_informative(&[Some(NotLeader), Some(Busy), Some(NotLeader)]), (Some(Busy), false));
         // A registry of another cluster is not fatal while this cluster's registry is electing a leader or is
         // unreachable.
-        assert_eq!(worst(&[Some(WrongCluster), Some(NotLeader)]), (Some(NotLeader), false));
-        assert_eq!(worst(&[Some(WrongCluster), None]), (None, false));
+        assert_eq!(most_informative(&[Some(WrongCluster), Some(NotLeader)]), (Some(NotLeader), false));
+        assert_eq!(most_informative(&[Some(WrongCluster), None]), (None, false));
         // A wrong secret is rejected by all replicas. The right secret is rejected only by a replica that has
         // a different secret.
-        assert_eq!(worst(&[None, Some(Unauthorized)]), (Some(Unauthorized), true));
-        assert_eq!(worst(&[Some(Unauthorized), Some(NotLeader)]), (Some(NotLeader), false));
-        assert_eq!(worst(&[Some(Unauthorized), Some(Busy)]), (Some(Busy), false));
+        assert_eq!(most_informative(&[None, Some(Unauthorized)]), (Some(Unauthorized), true));
+        assert_eq!(most_informative(&[Some(Unauthorized), Some(NotLeader)]), (Some(NotLeader), false));
+        assert_eq!(most_informative(&[Some(Unauthorized), Some(Busy)]), (Some(Busy), false));
         // The last replica runs in this process, so it shares the wrong secret.
         assert_eq!(
-            worst(&[Some(Unauthorized), Some(Unauthorized), Some(NotLeader)]),
+            most_informative(&[Some(Unauthorized), Some(Unauthorized), Some(NotLeader)]),
             (Some(Unauthorized), true)
         );
-        assert!(Failures::default().worst().is_none());
+        assert!(ReplicaFailures::default().most_informative().is_none());
     }
 }

@@ -13,7 +13,7 @@ pub(super) const EAGER: Duration = Duration::from_millis(100);
 /// Minimum pause between requests, used when a daemon has just started.
 const EAGER_MIN: Duration = Duration::from_millis(10);
 /// How long failures go unlogged, since daemons start in any order and an election takes a while.
-const SILENCE: Duration = Duration::from_secs(3);
+const LOG_GRACE_PERIOD: Duration = Duration::from_secs(3);
 /// Interval between log messages while shuckle remains unreachable.
 const COMPLAIN_EVERY: Duration = Duration::from_secs(10);
 
@@ -33,17 +33,17 @@ pub(super) fn jittered(pause: Duration) -> Duration {
 
 /// Logs a recurring failure only after it has lasted a while, and periodically after that.
 #[derive(Debug, Default)]
-pub(super) struct Complaints {
+pub(super) struct ThrottledFailureLog {
     since: Option<Instant>,
     last: Option<Instant>,
 }
 
-impl Complaints {
+impl ThrottledFailureLog {
     pub(super) fn log(&mut self, error: &RegistryCallError) {
         let now = Instant::now();
         let since = *self.since.get_or_insert(now);
         let due = match self.last {
-            None => now - since >= SILENCE,
+            None => now - since >= LOG_GRACE_PERIOD,
             Some(last) => now - last >= COMPLAIN_EVERY,
         };
         if due {

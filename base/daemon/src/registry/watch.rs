@@ -13,11 +13,11 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::Registry;
-use super::retry::{Complaints, EAGER, RETRY, eager, jittered};
+use super::retry::{EAGER, RETRY, ThrottledFailureLog, eager, jittered};
 
 /// Poll interval for a map that has been unchanged for a long time. A caller that finds the map stale
 /// requests a refresh instead of waiting.
-const AT_REST: Duration = Duration::from_secs(5);
+const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 impl Registry {
     /// Starts watching the cluster map; the watch is empty (default) until the first answer.
@@ -67,7 +67,7 @@ async fn watch_map(
     refresh: Arc<Notify>,
     stop: CancellationToken,
 ) {
-    let mut complaints = Complaints::default();
+    let mut complaints = ThrottledFailureLog::default();
     let mut heard = false;
     // The map changes quickly while a cluster starts, so poll again soon after a change, and back off while
     // nothing changes.
@@ -90,13 +90,17 @@ async fn watch_map(
         };
         match answer {
             Ok(map) if map.unchanged => {
-                complaints = Complaints::default();
-                pause = (pause * 2).min(AT_REST);
+                complaints = ThrottledFailureLog::default();
+                pause = (pause * 2).min(IDLE_POLL_INTERVAL);
             }
             Ok(map) => {
-                complaints = Complaints::default();
+                complaints = ThrottledFailureLog::default();
                 let same = heard && same_members(&sender.borrow(), &map);
-                pause = if same { (pause * 2).min(AT_REST) } else { eager(began.elapsed()) * crowd(&map) };
+                pause = if same {
+                    (pause * 2).min(IDLE_POLL_INTERVAL)
+                } else {
+                    eager(began.elapsed()) * cluster_size_factor(&map)
+                };
                 heard = true;
                 sender.send_replace(Arc::new(map));
             }
@@ -106,7 +110,7 @@ async fn watch_map(
             }
         }
         // Polling must not take all the time of a registry that is short of CPU.
-        let rest = registry.rest().min(AT_REST);
+        let rest = registry.rest().min(IDLE_POLL_INTERVAL);
         tokio::select! {
             () = tokio::time::sleep(pause.max(rest)) => {}
             () = async {
@@ -121,7 +125,7 @@ async fn watch_map(
 
 /// Returns the factor by which a large cluster lengthens its poll interval, since all its daemons react to
 /// the same changes.
-fn crowd(map: &pb::ClusterMapReply) -> u32 {
+fn cluster_size_factor(map: &pb::ClusterMapReply) -> u32 {
     /// Number of stores in a cluster of three hosts.
     const STORES: usize = 9;
     (map.stores.len() / STORES).clamp(1, 20) as u32

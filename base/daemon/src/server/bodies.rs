@@ -25,7 +25,7 @@ const STRANGER_TIME_MAX: Duration = Duration::from_secs(10);
 const COUNTED_BYTES_MIN: usize = 1 << 10;
 
 /// The body of an unauthenticated request, which fails if it is too long or arrives too slowly.
-struct Brief {
+struct LimitedRequestBody {
     body: Body,
     bytes_left: usize,
     end: Pin<Box<Sleep>>,
@@ -36,10 +36,10 @@ pub(super) fn of_stranger(body: Body) -> Body {
 }
 
 fn brief(body: Body, time_max: Duration) -> Body {
-    Body::new(Brief { body, bytes_left: STRANGER_BYTES_MAX, end: Box::pin(sleep(time_max)) })
+    Body::new(LimitedRequestBody { body, bytes_left: STRANGER_BYTES_MAX, end: Box::pin(sleep(time_max)) })
 }
 
-impl HttpBody for Brief {
+impl HttpBody for LimitedRequestBody {
     type Data = Bytes;
     type Error = Error;
 
@@ -64,13 +64,13 @@ impl HttpBody for Brief {
 }
 
 /// A response body whose bytes are charged to the connection until the client has read them.
-pub(super) struct Answer {
+pub(super) struct CountedResponseBody {
     pub body: Body,
     /// The connection to charge, or `None` if the response is not counted.
     pub guest: Option<Arc<Guest>>,
 }
 
-impl HttpBody for Answer {
+impl HttpBody for CountedResponseBody {
     type Data = Bytes;
     type Error = Error;
 
@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_stranger_is_brief() {
+    async fn unauthenticated_request_is_limited_in_size_and_time() {
         let read = async |body: Body| to_bytes(body, usize::MAX).await.map(|bytes| bytes.len());
         let long = |length: usize| of_stranger(Body::from(vec![0; length]));
         assert_eq!(read(long(STRANGER_BYTES_MAX)).await.unwrap(), STRANGER_BYTES_MAX);

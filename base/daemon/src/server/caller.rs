@@ -42,15 +42,15 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tower::Service;
 
-use super::bodies::{Answer, of_stranger};
-use super::calls::{CALL_STREAMS_MAX, Terms};
+use super::bodies::{CountedResponseBody, of_stranger};
+use super::calls::{CALL_STREAMS_MAX, CallStreamContext};
 use super::connections::Guest;
-use super::port::Member;
+use super::port::PortMembership;
 use super::{Pages, is_grpc};
 use crate::BoxFuture;
 use crate::audit;
 use crate::gate::Gate;
-use crate::peer_user::{NoAnswer, is_me, peer_user};
+use crate::peer_user::{SockDiagError, is_me, peer_user};
 use crate::secret::Secret;
 
 /// The pages that a closed cluster serves without authentication: health, readiness and metrics.
@@ -81,21 +81,21 @@ pub fn caller_of(extensions: &Extensions) -> Caller {
 
 /// Returns the source address of a request to the registry.
 pub fn address_of(extensions: &Extensions) -> Option<IpAddr> {
-    extensions.get().map(|Sender(address)| *address)
+    extensions.get().map(|SenderAddress(address)| *address)
 }
 
 #[derive(Clone)]
-struct Sender(IpAddr);
+struct SenderAddress(IpAddr);
 
 /// Returns whether no other host can read the response to a request, because the request came from this host
 /// or is encrypted.
 pub fn is_private(extensions: &Extensions) -> bool {
-    extensions.get::<Exposed>().is_none()
+    extensions.get::<UnencryptedRequest>().is_none()
 }
 
 /// Marks unencrypted requests from other hosts.
 #[derive(Clone)]
-struct Exposed;
+struct UnencryptedRequest;
 
 /// A concurrency permit that is attached to an unauthenticated request until the request is answered.
 #[derive(Clone)]
@@ -105,7 +105,7 @@ struct StrangerPermit {
 
 /// Where a connection comes from.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Origin {
+pub(super) struct ConnectionOrigin {
     /// The local and the remote address, or `None` if the connection had already closed.
     pub ends: Option<(SocketAddr, SocketAddr)>,
     /// Whether both ends are on this host.
@@ -115,13 +115,13 @@ pub(super) struct Origin {
 }
 
 /// One HTTP connection, which authenticates each request and then serves or rejects it.
-pub(super) struct Connection {
+pub(super) struct HttpConnection {
     router: Router,
     /// The port's cluster membership. If `None`, the port belongs to no cluster and serves all callers.
-    member: Option<Member>,
+    member: Option<PortMembership>,
     pages: Option<Arc<dyn Pages>>,
     is_encrypted: bool,
-    origin: Origin,
+    origin: ConnectionOrigin,
     guest: Arc<Guest>,
     /// Limits the number of concurrent unauthenticated requests.
     permits: Arc<Semaphore>,
@@ -129,52 +129,52 @@ pub(super) struct Connection {
     plain: OnceLock<Arc<()>>,
     /// The identity of the other end. Set once a request without a pass has needed it and the kernel has
     /// answered.
-    peer: OnceLock<Peer>,
+    peer: OnceLock<PeerIdentity>,
     /// The last valid pass that was presented on this connection.
-    shown: Mutex<Option<Shown>>,
+    shown: Mutex<Option<VerifiedPass>>,
     /// Limits the number of call streams.
     places: Arc<Semaphore>,
     stop: CancellationToken,
 }
 
 #[derive(Debug, Clone)]
-struct Peer {
+struct PeerIdentity {
     caller: Caller,
     /// Whether the peer may be the daemon's own user: it is on this host, but this process is not allowed to
     /// ask the kernel for its user.
     may_be_ours: bool,
 }
 
-struct Shown {
+struct VerifiedPass {
     text: Box<[u8]>,
     pass: Pass,
     caller: Caller,
 }
 
-impl Peer {
-    fn new(name: &str, role: Role) -> Peer {
-        Peer { caller: Caller::known(name, role), may_be_ours: false }
+impl PeerIdentity {
+    fn new(name: &str, role: Role) -> PeerIdentity {
+        PeerIdentity { caller: Caller::known(name, role), may_be_ours: false }
     }
 }
 
-impl<B> hyper::service::Service<Request<B>> for Connection
+impl<B> hyper::service::Service<Request<B>> for HttpConnection
 where
     B: hyper::body::Body<Data = Bytes, Error: Into<axum::BoxError>> + Send + 'static,
 {
-    type Response = Response<Answer>;
+    type Response = Response<CountedResponseBody>;
     type Error = Infallible;
-    type Future = BoxFuture<'static, Result<Response<Answer>, Infallible>>;
+    type Future = BoxFuture<'static, Result<Response<CountedResponseBody>, Infallible>>;
 
     fn call(&self, mut request: Request<B>) -> Self::Future {
         if let Some(refusal) = self.refuse(&mut request) {
-            return Box::pin(ready(Ok(refusal.map(|body| Answer { body, guest: None }))));
+            return Box::pin(ready(Ok(refusal.map(|body| CountedResponseBody { body, guest: None }))));
         }
         if OPENS_CALLS.iter().any(|end| request.uri().path().ends_with(end)) {
             let terms = self.terms(&request);
             request.extensions_mut().insert(terms);
         }
         if let Some((_, other)) = self.origin.ends.filter(|_| service_of(&request) == REGISTRY) {
-            request.extensions_mut().insert(Sender(other.ip().to_canonical()));
+            request.extensions_mut().insert(SenderAddress(other.ip().to_canonical()));
         }
         let is_stranger = request.extensions().get::<StrangerPermit>().is_some();
         // Responses of block services are not counted, because those services limit their own memory use
@@ -183,24 +183,26 @@ where
         let request = request.map(Body::new);
         let request = if is_stranger { request.map(of_stranger) } else { request };
         let answer = self.router.clone().call(request);
-        Box::pin(async move { answer.await.map(|answer| answer.map(|body| Answer { body, guest })) })
+        Box::pin(
+            async move { answer.await.map(|answer| answer.map(|body| CountedResponseBody { body, guest })) },
+        )
     }
 }
 
-impl Connection {
+impl HttpConnection {
     pub(super) fn new(
         router: Router,
-        member: Option<Member>,
-        origin: Origin,
+        member: Option<PortMembership>,
+        origin: ConnectionOrigin,
         guest: Arc<Guest>,
-    ) -> Connection {
+    ) -> HttpConnection {
         let permits = Arc::new(Semaphore::new(STRANGER_REQUESTS_MAX));
         let plain = OnceLock::new();
         let peer = OnceLock::new();
         let shown = Mutex::default();
         let places = Arc::new(Semaphore::new(CALL_STREAMS_MAX));
         let stop = CancellationToken::new();
-        Connection {
+        HttpConnection {
             router,
             member,
             pages: None,
@@ -216,17 +218,17 @@ impl Connection {
         }
     }
 
-    pub(super) fn with_pages(self, pages: Option<Arc<dyn Pages>>, is_encrypted: bool) -> Connection {
-        Connection { pages, is_encrypted, ..self }
+    pub(super) fn with_pages(self, pages: Option<Arc<dyn Pages>>, is_encrypted: bool) -> HttpConnection {
+        HttpConnection { pages, is_encrypted, ..self }
     }
 
     /// Makes the connection's call streams end when `stop` is cancelled.
-    pub(super) fn until(self, stop: CancellationToken) -> Connection {
-        Connection { stop, ..self }
+    pub(super) fn until(self, stop: CancellationToken) -> HttpConnection {
+        HttpConnection { stop, ..self }
     }
 
     /// Returns the context for a call stream whose opening request has been admitted.
-    fn terms<B>(&self, request: &Request<B>) -> Terms {
+    fn terms<B>(&self, request: &Request<B>) -> CallStreamContext {
         let secret = self.member.as_ref().map(|member| member.secret.clone());
         let is_known = request.extensions().get::<Caller>().is_some();
         let shown = shown_pass(request.headers()).map(|text| {
@@ -239,16 +241,20 @@ impl Connection {
             };
             is_known && shown.as_ref().is_none_or(|pass| pass.as_ref().is_some_and(|pass| gate.is_good(pass)))
         };
-        Terms { is_valid: Arc::new(is_valid), stop: self.stop.clone(), places: Arc::clone(&self.places) }
+        CallStreamContext {
+            is_valid: Arc::new(is_valid),
+            stop: self.stop.clone(),
+            places: Arc::clone(&self.places),
+        }
     }
 
     /// Authenticates a request and attaches the caller to it for the target service. Returns the error
     /// response if the request is rejected, in which case its body is never read (DA-7).
     fn refuse<B>(&self, request: &mut Request<B>) -> Option<Response> {
         if self.origin.is_exposed {
-            request.extensions_mut().insert(Exposed);
+            request.extensions_mut().insert(UnencryptedRequest);
         }
-        let Member { secret, advertised, .. } = self.member.as_ref()?;
+        let PortMembership { secret, advertised, .. } = self.member.as_ref()?;
         let gate = secret.gate();
         if !gate.is_closed() {
             if self.origin.is_exposed && is_grpc(request) {
@@ -275,9 +281,11 @@ impl Connection {
             && (is_of_other_site(request) || is_forwarded(request) || !is_asked_here(request, advertised));
         let caller = match passed {
             Some(caller) => caller,
-            None if is_misnamed => Peer::new("unknown local program", Role::Stranger).caller,
+            None if is_misnamed => PeerIdentity::new("unknown local program", Role::Stranger).caller,
             None => match self.peer().caller {
-                Caller::Known { name, .. } if shown.is_some() => Peer::new(&name, Role::Stranger).caller,
+                Caller::Known { name, .. } if shown.is_some() => {
+                    PeerIdentity::new(&name, Role::Stranger).caller
+                }
                 caller => caller,
             },
         };
@@ -339,31 +347,37 @@ impl Connection {
         }
         let pass = gate.open(std::str::from_utf8(text).ok()?)?;
         let caller = pass.caller();
-        *last = Some(Shown { text: text.into(), pass, caller: caller.clone() });
+        *last = Some(VerifiedPass { text: text.into(), pass, caller: caller.clone() });
         Some(caller)
     }
 
-    fn peer(&self) -> Peer {
+    fn peer(&self) -> PeerIdentity {
         self.peer_by(peer_user)
     }
 
     /// Identifies the peer, using `ask` to query the kernel. A failed query is not cached, so the next
     /// request tries again.
-    fn peer_by(&self, ask: impl FnOnce(SocketAddr, SocketAddr) -> Result<Option<u32>, NoAnswer>) -> Peer {
+    fn peer_by(
+        &self,
+        ask: impl FnOnce(SocketAddr, SocketAddr) -> Result<Option<u32>, SockDiagError>,
+    ) -> PeerIdentity {
         if let Some(peer) = self.peer.get() {
             return peer.clone();
         }
         let peer = match self.origin.ends {
-            None => Peer::new("unknown", Role::Stranger),
-            Some((_, other)) if !self.origin.is_local => Peer::new(&other.ip().to_string(), Role::Stranger),
+            None => PeerIdentity::new("unknown", Role::Stranger),
+            Some((_, other)) if !self.origin.is_local => {
+                PeerIdentity::new(&other.ip().to_string(), Role::Stranger)
+            }
             Some((own, other)) => match ask(own, other) {
-                Ok(Some(user)) if is_me(user) => Peer::new("local user", Role::Admin),
-                Ok(Some(user)) => Peer::new(&format!("local user {user}"), Role::Stranger),
-                Ok(None) => Peer::new("unknown local user", Role::Stranger),
-                Err(NoAnswer::Forbidden) => {
-                    Peer { may_be_ours: true, ..Peer::new("unknown local user", Role::Stranger) }
-                }
-                Err(NoAnswer::Failed) => return Peer::new("unknown local user", Role::Stranger),
+                Ok(Some(user)) if is_me(user) => PeerIdentity::new("local user", Role::Admin),
+                Ok(Some(user)) => PeerIdentity::new(&format!("local user {user}"), Role::Stranger),
+                Ok(None) => PeerIdentity::new("unknown local user", Role::Stranger),
+                Err(SockDiagError::Forbidden) => PeerIdentity {
+                    may_be_ours: true,
+                    ..PeerIdentity::new("unknown local user", Role::Stranger)
+                },
+                Err(SockDiagError::Failed) => return PeerIdentity::new("unknown local user", Role::Stranger),
             },
         };
         self.peer.get_or_init(|| peer).clone()
@@ -381,7 +395,7 @@ fn service_of<B>(request: &Request<B>) -> &str {
 }
 
 /// Returns the host and port that a request is addressed to, as the sender wrote them.
-fn asked<B>(request: &Request<B>) -> Option<&str> {
+fn requested_authority<B>(request: &Request<B>) -> Option<&str> {
     let in_header = || request.headers().get(HOST).map(|host| host.to_str().unwrap_or_default());
     request.uri().authority().map(Authority::as_str).or_else(in_header)
 }
@@ -399,8 +413,8 @@ fn is_forwarded<B>(request: &Request<B>) -> bool {
 pub fn is_of_other_site<B>(request: &Request<B>) -> bool {
     let Some(origin) = request.headers().get(ORIGIN) else { return false };
     let site = origin.to_str().ok().and_then(|origin| origin.split_once("://"));
-    match (site, asked(request)) {
-        (Some((_, site)), Some(asked)) => !asked.eq_ignore_ascii_case(site),
+    match (site, requested_authority(request)) {
+        (Some((_, site)), Some(requested_authority)) => !requested_authority.eq_ignore_ascii_case(site),
         _ => true,
     }
 }
@@ -408,9 +422,9 @@ pub fn is_of_other_site<B>(request: &Request<B>) -> bool {
 /// Returns whether a request addresses this host by a name that no other site can claim. A request without a
 /// host name is accepted, because every browser sends one.
 pub fn is_asked_here<B>(request: &Request<B>, advertised: &str) -> bool {
-    let Some(asked) = asked(request) else { return true };
-    let Ok(asked) = asked.parse::<Authority>() else { return false };
-    let host = asked.host();
+    let Some(requested_authority) = requested_authority(request) else { return true };
+    let Ok(requested_authority) = requested_authority.parse::<Authority>() else { return false };
+    let host = requested_authority.host();
     address::ip(host).is_some()
         || ["localhost", address::host(advertised)].iter().any(|own| host.eq_ignore_ascii_case(own))
 }
@@ -431,7 +445,7 @@ fn refusal<B>(request: &Request<B>, status: Status, code: StatusCode) -> Respons
 mod tests {
     use eggs_proto::{pass, pb};
 
-    use super::super::connections::{Connections, Limits};
+    use super::super::connections::{ConnectionLimits, Connections};
     use super::*;
     use crate::Secret;
 
@@ -440,11 +454,11 @@ mod tests {
     fn an_invalid_pass_never_makes_its_sender_the_local_user() {
         let secret = Secret::from_bytes([3; 32]);
         secret.gate().learn(&pb::Access { closed: true, epoch: 9, removed: vec![1] });
-        let member = Member { secret, cluster: Arc::default(), advertised: String::new() };
-        let origin = Origin { ends: None, is_local: true, is_exposed: false };
-        let guest = Connections::new(Limits::new(1)).enter(true);
-        let connection = Connection::new(Router::new(), Some(member), origin, guest);
-        assert!(connection.peer.set(Peer::new("local user", Role::Admin)).is_ok());
+        let member = PortMembership { secret, cluster: Arc::default(), advertised: String::new() };
+        let origin = ConnectionOrigin { ends: None, is_local: true, is_exposed: false };
+        let guest = Connections::new(ConnectionLimits::new(1)).enter(true);
+        let connection = HttpConnection::new(Router::new(), Some(member), origin, guest);
+        assert!(connection.peer.set(PeerIdentity::new("local user", Role::Admin)).is_ok());
         let role = |pass: Option<&str>| {
             let mut request = Request::builder().uri("/eggs.v1.ShardService/Call").body(()).unwrap();
             if let Some(pass) = pass {
@@ -474,13 +488,13 @@ mod tests {
     }
 
     #[test]
-    fn a_stranger_has_few_requests_under_way() {
+    fn concurrent_unauthenticated_requests_are_limited() {
         let secret = Secret::from_bytes([3; 32]);
         secret.trust().close();
-        let member = Member { secret, cluster: Arc::default(), advertised: String::new() };
-        let origin = Origin { ends: None, is_local: false, is_exposed: false };
-        let guest = Connections::new(Limits::new(1)).enter(true);
-        let connection = Connection::new(Router::new(), Some(member), origin, guest);
+        let member = PortMembership { secret, cluster: Arc::default(), advertised: String::new() };
+        let origin = ConnectionOrigin { ends: None, is_local: false, is_exposed: false };
+        let guest = Connections::new(ConnectionLimits::new(1)).enter(true);
+        let connection = HttpConnection::new(Router::new(), Some(member), origin, guest);
         let ask = || {
             let mut request = Request::builder().uri(format!("/{REGISTRY}/Call")).body(()).unwrap();
             let refusal = connection.refuse(&mut request);
@@ -493,7 +507,7 @@ mod tests {
     }
 
     #[test]
-    fn only_names_that_no_other_site_can_have_lead_here() {
+    fn only_names_that_other_sites_cannot_claim_are_accepted() {
         let is_asked_here = |host: &str| {
             let request = Request::builder().uri("/").header(HOST, host).body(()).unwrap();
             is_asked_here(&request, "eggs1:5000")
@@ -518,18 +532,18 @@ mod tests {
     }
 
     #[test]
-    fn a_question_that_failed_is_asked_again() {
+    fn failed_peer_user_lookup_is_retried() {
         let end = SocketAddr::from(([127, 0, 0, 1], 1));
-        let origin = Origin { ends: Some((end, end)), is_local: true, is_exposed: false };
-        let guest = Connections::new(Limits::new(1)).enter(false);
-        let connection = Connection::new(Router::new(), None, origin, guest);
+        let origin = ConnectionOrigin { ends: Some((end, end)), is_local: true, is_exposed: false };
+        let guest = Connections::new(ConnectionLimits::new(1)).enter(false);
+        let connection = HttpConnection::new(Router::new(), None, origin, guest);
         let role = |answer| match connection.peer_by(|_, _| answer).caller {
             Caller::Known { role, .. } => role,
             Caller::Anybody => panic!("nobody was asked"),
         };
         let me = rustix::process::geteuid().as_raw();
-        assert_eq!(role(Err(NoAnswer::Failed)), Role::Stranger);
+        assert_eq!(role(Err(SockDiagError::Failed)), Role::Stranger);
         assert_eq!(role(Ok(Some(me))), Role::Admin);
-        assert_eq!(role(Err(NoAnswer::Failed)), Role::Admin, "the answer is remembered");
+        assert_eq!(role(Err(SockDiagError::Failed)), Role::Admin, "the answer is remembered");
     }
 }

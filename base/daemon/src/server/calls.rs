@@ -24,7 +24,7 @@ pub type Replies = BoxStream<'static, Result<pb::Envelope, Status>>;
 
 /// The state that a call stream receives from its connection.
 #[derive(Clone)]
-pub(super) struct Terms {
+pub(super) struct CallStreamContext {
     /// Returns whether the caller that opened the stream would still be authenticated.
     pub is_valid: Arc<dyn Fn() -> bool + Send + Sync>,
     pub stop: CancellationToken,
@@ -44,8 +44,8 @@ where
     R: Message,
     F: Future<Output = Option<R>> + Send + 'static,
 {
-    let terms = request.extensions().get::<Terms>().cloned();
-    let Terms { is_valid, stop, places } =
+    let terms = request.extensions().get::<CallStreamContext>().cloned();
+    let CallStreamContext { is_valid, stop, places } =
         terms.ok_or_else(|| Status::unimplemented("no streams of calls"))?;
     let place =
         places.try_acquire_owned().map_err(|_| Status::resource_exhausted("too many streams of calls"))?;

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 #[derive(Debug)]
-pub(super) struct Limits {
+pub(super) struct ConnectionLimits {
     /// Number of unauthenticated connections at which a new connection evicts the oldest of them.
     pub strangers: usize,
     /// Minimum time that a connection gets to authenticate before it can be evicted.
@@ -27,31 +27,31 @@ pub(super) struct Limits {
     pub unread: usize,
 }
 
-impl Limits {
-    pub(super) fn new(strangers: usize) -> Limits {
-        Limits { strangers, patience: Duration::from_secs(1), unread: 512 << 20 }
+impl ConnectionLimits {
+    pub(super) fn new(strangers: usize) -> ConnectionLimits {
+        ConnectionLimits { strangers, patience: Duration::from_secs(1), unread: 512 << 20 }
     }
 }
 
 #[derive(Debug)]
 pub(super) struct Connections {
-    limits: Limits,
+    limits: ConnectionLimits,
     /// Total bytes of unread responses on all connections.
     unread: AtomicUsize,
-    open: Mutex<Open>,
+    open: Mutex<OpenConnections>,
 }
 
 /// The open connections, keyed by sequence number, so that the oldest comes first.
 #[derive(Debug, Default)]
-struct Open {
+struct OpenConnections {
     last: u64,
-    all: BTreeMap<u64, Arc<State>>,
+    all: BTreeMap<u64, Arc<TrackedConnection>>,
     /// The connections that have not authenticated yet, with the time at which each was accepted.
     strangers: BTreeMap<u64, Instant>,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct TrackedConnection {
     /// Bytes of unread responses on this connection.
     unread: AtomicUsize,
     end: CancellationToken,
@@ -62,18 +62,18 @@ struct State {
 pub struct Guest {
     port: Arc<Connections>,
     number: u64,
-    state: Arc<State>,
+    state: Arc<TrackedConnection>,
     is_known: AtomicBool,
 }
 
 impl Connections {
-    pub(super) fn new(limits: Limits) -> Arc<Connections> {
+    pub(super) fn new(limits: ConnectionLimits) -> Arc<Connections> {
         Arc::new(Connections { limits, unread: AtomicUsize::new(0), open: Mutex::default() })
     }
 
     /// Registers a new connection. Unauthenticated connections are evicted only if the cluster is closed.
     pub(super) fn enter(self: &Arc<Self>, is_closed: bool) -> Arc<Guest> {
-        let state = Arc::<State>::default();
+        let state = Arc::<TrackedConnection>::default();
         let mut open = self.open.lock();
         if is_closed && open.strangers.len() >= self.limits.strangers {
             open.end_stranger(self.limits.patience);
@@ -104,7 +104,7 @@ impl Connections {
     }
 }
 
-impl Open {
+impl OpenConnections {
     fn end_stranger(&mut self, patience: Duration) {
         let oldest = self.strangers.first_entry().filter(|oldest| oldest.get().elapsed() >= patience);
         let oldest = oldest.map(|oldest| oldest.remove_entry().0);
@@ -176,8 +176,9 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_stranger_makes_room_and_no_one_else() {
-        let port = Connections::new(Limits { patience: Duration::ZERO, ..Limits::new(2) });
+    fn only_the_oldest_unauthenticated_connection_is_evicted() {
+        let port =
+            Connections::new(ConnectionLimits { patience: Duration::ZERO, ..ConnectionLimits::new(2) });
         let [first, known, third] = [(); 3].map(|()| port.enter(false));
         assert!(!has_ended(&first), "the cluster is open");
         known.let_in();
@@ -195,16 +196,19 @@ mod tests {
     }
 
     #[test]
-    fn clients_that_come_at_once_do_not_end_each_other() {
-        let port = Connections::new(Limits { patience: Duration::from_secs(60), ..Limits::new(2) });
+    fn simultaneous_new_clients_do_not_evict_each_other() {
+        let port = Connections::new(ConnectionLimits {
+            patience: Duration::from_secs(60),
+            ..ConnectionLimits::new(2)
+        });
         let crowd = [(); 10].map(|()| port.enter(true));
         port.end_stranger();
         assert!(!crowd.iter().any(|guest| has_ended(guest)));
     }
 
     #[test]
-    fn the_slowest_reader_ends_when_answers_take_too_much() {
-        let port = Connections::new(Limits { unread: 1000, ..Limits::new(1) });
+    fn slowest_reader_is_closed_when_unread_limit_is_exceeded() {
+        let port = Connections::new(ConnectionLimits { unread: 1000, ..ConnectionLimits::new(1) });
         let [quick, slow, third] = [(); 3].map(|()| port.enter(false));
         for _ in 0..100 {
             assert_eq!(quick.unread(Bytes::from(vec![7; 500])).len(), 500);

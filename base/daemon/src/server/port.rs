@@ -21,7 +21,7 @@ use tokio::time::Instant;
 use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
 
-use super::caller::{Connection, Origin};
+use super::caller::{ConnectionOrigin, HttpConnection};
 use super::connections::{Connections, Guest};
 use super::{MAGIC_BYTES, PREFACE_TIMEOUT, Pages, Routes, Streams, serve_http, unknown};
 use crate::secret::Secret;
@@ -34,7 +34,7 @@ const MAGIC_PAUSE: Duration = Duration::from_millis(5);
 
 /// The identity of a port as a member of a cluster.
 #[derive(Debug, Clone)]
-pub(super) struct Member {
+pub(super) struct PortMembership {
     pub secret: Secret,
     /// The cluster id, which is unset until the cluster is known.
     pub cluster: Arc<OnceLock<ClusterId>>,
@@ -49,19 +49,19 @@ enum Protocol {
 }
 
 /// State shared by all connections of a port.
-pub(super) struct Port {
+pub(super) struct ServerPort {
     router: Router,
     streams: Option<Arc<dyn Streams>>,
-    member: Option<Member>,
+    member: Option<PortMembership>,
     pages: Option<Arc<dyn Pages>>,
     identity: OnceLock<Identity>,
     connections: Arc<Connections>,
 }
 
-impl Port {
-    pub(super) fn new(routes: Routes, connections: Arc<Connections>) -> Port {
+impl ServerPort {
+    pub(super) fn new(routes: Routes, connections: Arc<Connections>) -> ServerPort {
         let Routes { router, streams, member, pages } = routes;
-        Port {
+        ServerPort {
             router: router.fallback(unknown),
             streams,
             member,
@@ -78,7 +78,7 @@ impl Port {
 
     /// Frees a slot for a new connection by closing an unauthenticated connection whose grace period has
     /// passed, if there is one.
-    pub(super) fn make_room(&self) {
+    pub(super) fn evict_stranger(&self) {
         if self.is_closed() == Some(true) {
             self.connections.end_stranger();
         }
@@ -93,9 +93,13 @@ impl Port {
     /// Serves an in-process connection until the client disconnects or `stop` is cancelled. Without a pass,
     /// the client is a stranger like any other.
     pub(super) async fn serve_inside(self: Arc<Self>, mut calls: in_process::Calls, stop: CancellationToken) {
-        let origin = Origin { ends: None, is_local: true, is_exposed: false };
-        let connection =
-            Connection::new(self.router.clone(), self.member.clone(), origin, self.connections.enter(false));
+        let origin = ConnectionOrigin { ends: None, is_local: true, is_exposed: false };
+        let connection = HttpConnection::new(
+            self.router.clone(),
+            self.member.clone(),
+            origin,
+            self.connections.enter(false),
+        );
         let connection = connection.until(stop.clone());
         let mut answering = JoinSet::new();
         while let Some(Some((request, mut caller))) = stop.run_until_cancelled(calls.recv()).await {
@@ -130,7 +134,7 @@ impl Port {
             Err(_) => return,
         };
         let is_exposed = !is_local && matches!(socket, Either::Left(_));
-        let origin = Origin { ends, is_local, is_exposed };
+        let origin = ConnectionOrigin { ends, is_local, is_exposed };
         let exposed = self.member.as_ref().filter(|_| is_exposed).map(|member| member.secret.trust());
         if exposed.is_some() {
             metrics::counter!("eggs_connections_plain_total").increment(1);
@@ -147,15 +151,15 @@ impl Port {
             biased;
             () = closed => {}
             () = guest.ended() => {}
-            () = self.speak(protocol, socket, origin, &guest, preface, stop) => {}
+            () = self.serve_protocol(protocol, socket, origin, &guest, preface, stop) => {}
         }
     }
 
-    async fn speak(
+    async fn serve_protocol(
         &self,
         protocol: Protocol,
         socket: Socket,
-        origin: Origin,
+        origin: ConnectionOrigin,
         guest: &Arc<Guest>,
         preface: Instant,
         stop: CancellationToken,
@@ -164,7 +168,7 @@ impl Port {
         match (protocol, &self.streams) {
             (Protocol::Streams, Some(streams)) => streams.serve(socket, guest, stop).await,
             _ => {
-                let connection = Connection::new(self.router.clone(), self.member.clone(), origin, guest);
+                let connection = HttpConnection::new(self.router.clone(), self.member.clone(), origin, guest);
                 let connection =
                     connection.with_pages(self.pages.clone(), matches!(socket, Either::Right(_)));
                 serve_http(socket, connection, preface, stop).await;
@@ -189,7 +193,7 @@ impl Port {
 
     /// Returns the port's TLS identity, signing the certificate on the first encrypted connection. A
     /// certificate that is signed before the cluster is known lacks the cluster's name, so it is not cached.
-    fn identity(&self, member: &Member, magic: Option<[u8; MAGIC_BYTES]>) -> io::Result<Identity> {
+    fn identity(&self, member: &PortMembership, magic: Option<[u8; MAGIC_BYTES]>) -> io::Result<Identity> {
         if let Some(identity) = self.identity.get() {
             return Ok(identity.clone());
         }
@@ -242,7 +246,7 @@ mod tests {
     use tokio::task::JoinHandle;
 
     use super::super::caller_of;
-    use super::super::connections::Limits;
+    use super::super::connections::ConnectionLimits;
     use super::*;
 
     const LONG_BYTES: usize = 256 << 10;
@@ -268,11 +272,11 @@ mod tests {
         }
     }
 
-    fn port(secret: &Secret) -> Arc<Port> {
-        port_with(secret, Limits::new(100))
+    fn port(secret: &Secret) -> Arc<ServerPort> {
+        port_with(secret, ConnectionLimits::new(100))
     }
 
-    fn port_with(secret: &Secret, limits: Limits) -> Arc<Port> {
+    fn port_with(secret: &Secret, limits: ConnectionLimits) -> Arc<ServerPort> {
         let page = || get(|| async { "page" });
         let caller = |request: Request| async move { format!("{:?}", caller_of(request.extensions())) };
         let router = Router::new()
@@ -288,10 +292,10 @@ mod tests {
             .route("/eggs.v1.ShardService/Call", page());
         let known = Arc::new(OnceLock::from(ClusterId([1; 16])));
         let routes = Routes::from(router).with(Arc::new(Echo)).encrypted(secret, &known, "10.0.0.1:5000");
-        Arc::new(Port::new(routes, Connections::new(limits)))
+        Arc::new(ServerPort::new(routes, Connections::new(limits)))
     }
 
-    async fn connection(port: &Arc<Port>, is_local: bool) -> (TcpStream, JoinHandle<()>) {
+    async fn connection(port: &Arc<ServerPort>, is_local: bool) -> (TcpStream, JoinHandle<()>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (stream, _) = listener.accept().await.unwrap();
@@ -301,7 +305,7 @@ mod tests {
     }
 
     /// Opens a connection that the port treats as coming from another host.
-    async fn from_afar(port: &Arc<Port>) -> (TcpStream, JoinHandle<()>) {
+    async fn remote_connection(port: &Arc<ServerPort>) -> (TcpStream, JoinHandle<()>) {
         connection(port, false).await
     }
 
@@ -353,12 +357,13 @@ mod tests {
     /// WI-3: a client without a pass can send only short requests, and is evicted when other clients want to
     /// connect.
     #[tokio::test]
-    async fn strangers_are_brief_and_give_way() {
+    async fn unauthenticated_clients_are_limited_and_evicted() {
         let secret = Secret::from_bytes([3; 32]);
-        let port = port_with(&secret, Limits { patience: Duration::ZERO, ..Limits::new(2) });
+        let port =
+            port_with(&secret, ConnectionLimits { patience: Duration::ZERO, ..ConnectionLimits::new(2) });
         secret.trust().close();
         let encrypted = async || {
-            let (stream, served) = from_afar(&port).await;
+            let (stream, served) = remote_connection(&port).await;
             (secret.trust().encrypt(stream, b"http/1.1").await.unwrap(), served)
         };
         let (mut known, _served) = encrypted().await;
@@ -367,15 +372,15 @@ mod tests {
         let long = "x".repeat(20_000);
         let long = format!("content-length: 20002\r\n\r\n{long}");
         let length = "/eggs.v1.RegistryService/Length";
-        let daemon = shows(&Pass::of_daemon().sign(&pass::key(&secret.to_array())));
+        let daemon = authorization_header(&Pass::of_daemon().sign(&pass::key(&secret.to_array())));
         assert!(ask_with(&mut known, length, &format!("{daemon}{long}")).await.ends_with("20002"));
         let (mut stranger, _served) = encrypted().await;
         assert!(ask_with(&mut stranger, length, short).await.ends_with('2'));
         let refused = ask_with(&mut stranger, length, &long).await;
         assert!(refused.starts_with("HTTP/1.1 4"), "{refused}");
 
-        let (_silent, first) = from_afar(&port).await;
-        let (_second, second) = from_afar(&port).await;
+        let (_silent, first) = remote_connection(&port).await;
+        let (_second, second) = remote_connection(&port).await;
         let (mut newcomer, _served) = encrypted().await;
         tokio::time::timeout(PREFACE_TIMEOUT / 2, first).await.expect("it has given way").unwrap();
         assert!(!second.is_finished());
@@ -386,10 +391,10 @@ mod tests {
 
     /// Checks invariant WI-4.
     #[tokio::test]
-    async fn a_client_that_asks_much_and_reads_nothing_ends() {
-        let limits = Limits { unread: 4 * LONG_BYTES, ..Limits::new(100) };
+    async fn client_that_never_reads_responses_is_disconnected() {
+        let limits = ConnectionLimits { unread: 4 * LONG_BYTES, ..ConnectionLimits::new(100) };
         let port = port_with(&Secret::from_bytes([3; 32]), limits);
-        let (mut slow, served) = from_afar(&port).await;
+        let (mut slow, served) = remote_connection(&port).await;
         // HTTP/2: the preface, settings, and requests for `/`.
         let mut asked = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0".to_vec();
         for stream in (1_u32..40).step_by(2) {
@@ -399,23 +404,23 @@ mod tests {
         }
         slow.write_all(&asked).await.unwrap();
         tokio::time::timeout(PREFACE_TIMEOUT / 2, served).await.expect("it has ended").unwrap();
-        assert!(ask(from_afar(&port).await.0, "/page", "text/plain").await.ends_with("page"));
+        assert!(ask(remote_connection(&port).await.0, "/page", "text/plain").await.ends_with("page"));
     }
 
-    fn shows(pass: &str) -> String {
+    fn authorization_header(pass: &str) -> String {
         format!("authorization: Bearer {pass}\r\n")
     }
 
     /// Checks invariants WI-11 and WI-12.
     #[tokio::test]
-    async fn other_hosts_may_speak_plain_text_until_the_cluster_is_closed() {
+    async fn remote_plain_text_is_allowed_until_cluster_is_closed() {
         let secret = Secret::from_bytes([3; 32]);
         let port = port(&secret);
-        assert!(ask(from_afar(&port).await.0, "/page", "text/plain").await.ends_with("page"));
-        let (mut program, _served) = from_afar(&port).await;
+        assert!(ask(remote_connection(&port).await.0, "/page", "text/plain").await.ends_with("page"));
+        let (mut program, _served) = remote_connection(&port).await;
         ask_with(&mut program, "/page", "content-type: application/grpc\r\n").await;
         assert_eq!(secret.gate().plain_connections(), 1);
-        let (mut stream, _served) = from_afar(&port).await;
+        let (mut stream, _served) = remote_connection(&port).await;
         stream.write_all(b"testecho").await.unwrap();
         let mut echo = [0; 8];
         stream.read_exact(&mut echo).await.unwrap();
@@ -424,43 +429,43 @@ mod tests {
         secret.trust().close();
         // The plain-text stream that was opened earlier is closed too.
         assert_eq!(stream.read(&mut echo).await.unwrap(), 0);
-        let refused = ask(from_afar(&port).await.0, "/page", "text/plain").await;
+        let refused = ask(remote_connection(&port).await.0, "/page", "text/plain").await;
         assert!(refused.starts_with("HTTP/1.1 403") && refused.contains("closed"), "{refused}");
-        let refused = ask(from_afar(&port).await.0, "/page", "application/grpc").await;
+        let refused = ask(remote_connection(&port).await.0, "/page", "application/grpc").await;
         assert!(refused.contains("grpc-status: 7"), "{refused}");
-        assert!(ask(from_afar(&port).await.0, "/healthz", "text/plain").await.ends_with("page"));
-        let (mut stream, _served) = from_afar(&port).await;
+        assert!(ask(remote_connection(&port).await.0, "/healthz", "text/plain").await.ends_with("page"));
+        let (mut stream, _served) = remote_connection(&port).await;
         stream.write_all(b"testecho").await.unwrap();
         assert_eq!(stream.read(&mut echo).await.unwrap_or(0), 0);
 
-        let (stream, _served) = from_afar(&port).await;
+        let (stream, _served) = remote_connection(&port).await;
         let mut stream = secret.trust().encrypt(stream, b"http/1.1").await.unwrap();
-        let daemon = shows(&Pass::of_daemon().sign(&pass::key(&secret.to_array())));
+        let daemon = authorization_header(&Pass::of_daemon().sign(&pass::key(&secret.to_array())));
         assert!(ask_with(&mut stream, "/page", &daemon).await.ends_with("page"));
     }
 
     #[tokio::test]
-    async fn in_a_closed_cluster_each_request_shows_a_pass_that_has_not_ended() {
+    async fn closed_cluster_requires_a_valid_pass_on_each_request() {
         let secret = Secret::from_bytes([3; 32]);
         let port = port(&secret);
-        let (stream, _served) = from_afar(&port).await;
+        let (stream, _served) = remote_connection(&port).await;
         let mut stream = secret.trust().encrypt(stream, b"http/1.1").await.unwrap();
         let ann = Pass { name: "ann".to_owned(), role: Role::Reader, number: 3, epoch: 9, ..Pass::default() };
         let good = ann.sign(&pass::key(&secret.to_array()));
         let forged = ann.sign(&[0; 32]);
-        assert!(ask_with(&mut stream, "/caller", &shows(&forged)).await.ends_with("Anybody"));
+        assert!(ask_with(&mut stream, "/caller", &authorization_header(&forged)).await.ends_with("Anybody"));
 
         // The connection survives the closing of the cluster, and its next request is authenticated.
         let access = pb::Access { closed: true, epoch: 9, removed: Vec::new() };
         secret.gate().learn(&access);
         for _ in 0..2 {
-            let answer = ask_with(&mut stream, "/caller", &shows(&good)).await;
+            let answer = ask_with(&mut stream, "/caller", &authorization_header(&good)).await;
             assert!(
                 answer.ends_with(r#"Known { name: "ann", role: Reader, number: 3, grants: [], id: 0, ways: [], is_lowered: false }"#),
                 "{answer}"
             );
         }
-        for shown in [String::new(), shows(&forged), shows("")] {
+        for shown in [String::new(), authorization_header(&forged), authorization_header("")] {
             let refused = ask_with(&mut stream, "/page", &shown).await;
             assert!(refused.starts_with("HTTP/1.1 401"), "{refused}");
         }
@@ -475,7 +480,7 @@ mod tests {
         );
 
         secret.gate().learn(&pb::Access { removed: vec![3], ..access });
-        let refused = ask_with(&mut stream, "/page", &shows(&good)).await;
+        let refused = ask_with(&mut stream, "/page", &authorization_header(&good)).await;
         assert!(refused.starts_with("HTTP/1.1 401"), "{refused}");
         assert!(ask_with(&mut stream, "/healthz", "").await.ends_with("page"));
     }
@@ -528,7 +533,7 @@ mod tests {
             answer.ends_with("role: Stranger, number: 0, grants: [], id: 0, ways: [], is_lowered: false }"),
             "{answer}"
         );
-        let daemon = shows(&Pass::of_daemon().sign(&pass::key(&secret.to_array())));
+        let daemon = authorization_header(&Pass::of_daemon().sign(&pass::key(&secret.to_array())));
         assert!(ask_with(&mut stream, "/page", &format!("{rebound}{daemon}")).await.ends_with("page"));
     }
 }

@@ -68,7 +68,7 @@ fn run(case: &Case) -> Result<Settings, String> {
 const REQUIRED: &str = "data = '/file'\nsecret-file = '/s'\n";
 
 #[test]
-fn a_setting_requires_its_partner_wherever_both_come_from() {
+fn dependent_setting_is_enforced_across_all_sources() {
     let arguments: &[_] = &["--certificate=c"];
     for lonely in [
         Case { arguments, file: REQUIRED, ..EMPTY },
@@ -149,7 +149,7 @@ fn shuckle_is_a_list_however_it_is_given() {
 }
 
 #[test]
-fn the_host_has_a_name() {
+fn host_name_comes_from_flag_or_system() {
     let named = run(&Case { file: REQUIRED, arguments: &["--host", "rack-7"], ..EMPTY }).unwrap();
     assert_eq!(named.host.name().unwrap(), "rack-7");
     let unnamed = run(&Case { file: REQUIRED, ..EMPTY }).unwrap();
@@ -169,7 +169,7 @@ fn the_file_can_be_named_in_the_environment() {
 }
 
 #[test]
-fn wrong_settings_are_one_line_that_says_where() {
+fn invalid_setting_gives_one_line_error_naming_its_source() {
     let table = [
         (
             Case { file: "data = '/d'\nsecret-file = '/s'\nlissten = 'x'", ..EMPTY },
@@ -235,7 +235,7 @@ fn wrong_settings_are_one_line_that_says_where() {
 }
 
 #[test]
-fn help_names_flags_and_variables_and_needs_nothing() {
+fn help_lists_flags_and_variables_without_required_settings() {
     for (arguments, expected) in [
         (
             &["--help"][..],
@@ -251,7 +251,7 @@ fn help_names_flags_and_variables_and_needs_nothing() {
 }
 
 #[test]
-fn what_to_advertise() {
+fn advertised_address_defaults_to_specific_listen_address() {
     let settings = |arguments| run(&Case { arguments, file: REQUIRED, ..EMPTY }).unwrap().common;
     let loopback: SocketAddr = "127.0.0.1:7".parse().unwrap();
     let all: SocketAddr = "0.0.0.0:7".parse().unwrap();

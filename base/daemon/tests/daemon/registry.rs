@@ -20,7 +20,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A fake shuckle that counts registrations and reports the count as a group's term in the map.
 #[derive(Clone)]
-struct Fake {
+struct FakeRegistryService {
     cluster: ClusterId,
     secret: Secret,
     registrations: Arc<AtomicU32>,
@@ -37,7 +37,7 @@ struct Fake {
     delay: Arc<Mutex<Duration>>,
 }
 
-impl Fake {
+impl FakeRegistryService {
     fn map(&self) -> pb::ClusterMapReply {
         let store = |address: &String| pb::StoreInfo {
             kind: pb::StoreKind::StoreShuckle as i32,
@@ -64,13 +64,13 @@ impl Fake {
         }
     }
 
-    fn leads(&self, leader: Option<&Fake>) {
+    fn leads(&self, leader: Option<&FakeRegistryService>) {
         *self.leader.lock().unwrap() = leader.map(|leader| leader.address.clone());
     }
 }
 
 #[tonic::async_trait]
-impl RegistryService for Fake {
+impl RegistryService for FakeRegistryService {
     async fn call(
         &self,
         request: Request<pb::RegistryRequest>,
@@ -117,14 +117,18 @@ fn report() -> Op {
     Op::RegisterStore(pb::RegisterStore { address: "here:1".to_owned(), ..pb::RegisterStore::default() })
 }
 
-async fn start(address: SocketAddr, stop: &CancellationToken) -> (Vec<String>, Fake) {
+async fn start(address: SocketAddr, stop: &CancellationToken) -> (Vec<String>, FakeRegistryService) {
     start_of(CLUSTER, address, stop).await
 }
 
-async fn start_of(cluster: ClusterId, address: SocketAddr, stop: &CancellationToken) -> (Vec<String>, Fake) {
+async fn start_of(
+    cluster: ClusterId,
+    address: SocketAddr,
+    stop: &CancellationToken,
+) -> (Vec<String>, FakeRegistryService) {
     let listener = server::bind(address).await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let fake = Fake {
+    let fake = FakeRegistryService {
         cluster,
         secret: Secret::from_bytes([1; 32]),
         registrations: Arc::default(),
@@ -140,7 +144,7 @@ async fn start_of(cluster: ClusterId, address: SocketAddr, stop: &CancellationTo
     (vec![address], fake)
 }
 
-async fn start_anywhere(stop: &CancellationToken) -> (Vec<String>, Fake) {
+async fn start_anywhere(stop: &CancellationToken) -> (Vec<String>, FakeRegistryService) {
     start(eggs_testkit::reserve_port(), stop).await
 }
 
@@ -177,7 +181,7 @@ async fn a_daemon_joins_a_shuckle_that_comes_up_later() {
 }
 
 #[tokio::test]
-async fn a_daemon_hears_that_its_cluster_is_closed() {
+async fn daemon_learns_that_its_cluster_is_closed() {
     let stop = CancellationToken::new();
     let (address, fake) = start_anywhere(&stop).await;
     let secret = fake.secret.clone();
@@ -195,7 +199,7 @@ async fn a_daemon_hears_that_its_cluster_is_closed() {
 }
 
 #[tokio::test]
-async fn what_no_retry_helps_against_is_fatal() {
+async fn unrecoverable_errors_are_fatal() {
     let stop = CancellationToken::new();
     let (address, _) = start_anywhere(&stop).await;
     let error = Registry::join(&address, None, Some(ClusterId([3; 16])), &stop).await.unwrap_err();
@@ -220,7 +224,7 @@ async fn what_no_retry_helps_against_is_fatal() {
 }
 
 #[tokio::test]
-async fn a_wrong_secret_ends_a_start_while_other_replicas_are_away() {
+async fn wrong_secret_is_fatal_while_other_replicas_are_offline() {
     let stop = CancellationToken::new();
     let (address, _) = start_anywhere(&stop).await;
     let list = [&address[..], &["127.0.0.1:1".to_owned()]].concat();
@@ -231,7 +235,7 @@ async fn a_wrong_secret_ends_a_start_while_other_replicas_are_away() {
 }
 
 #[tokio::test]
-async fn a_wrong_secret_ends_a_start_in_a_closed_cluster() {
+async fn wrong_secret_is_fatal_in_a_closed_cluster() {
     let stop = CancellationToken::new();
     let (address, fake) = start_anywhere(&stop).await;
     fake.is_closed.store(true, Ordering::SeqCst);
@@ -243,7 +247,7 @@ async fn a_wrong_secret_ends_a_start_in_a_closed_cluster() {
 
 /// A host was removed, and its address now belongs to another cluster.
 #[tokio::test]
-async fn a_registry_of_another_cluster_is_never_taken_for_the_leader() {
+async fn foreign_registry_is_never_mistaken_for_the_leader() {
     let stop = CancellationToken::new();
     let anywhere = "127.0.0.1:0".parse().unwrap();
     let (foreign, _) = start_of(ClusterId([3; 16]), anywhere, &stop).await;
@@ -273,7 +277,7 @@ async fn a_registry_of_another_cluster_is_never_taken_for_the_leader() {
 }
 
 #[tokio::test]
-async fn an_unreachable_shuckle_says_why() {
+async fn unreachable_error_names_the_shuckle_address() {
     let stop = CancellationToken::new();
     let (address, _) = start_anywhere(&stop).await;
     let registry = Registry::join(&address, None, None, &stop).await.unwrap();
@@ -288,7 +292,7 @@ async fn an_unreachable_shuckle_says_why() {
 }
 
 #[tokio::test]
-async fn hints_lead_to_whoever_leads_and_the_map_tells_of_more() {
+async fn client_follows_leader_hints_and_learns_replicas_from_map() {
     let stop = CancellationToken::new();
     let ((first, a), (_, b), (_, c)) =
         (start_anywhere(&stop).await, start_anywhere(&stop).await, start_anywhere(&stop).await);
@@ -329,7 +333,7 @@ async fn hints_lead_to_whoever_leads_and_the_map_tells_of_more() {
 }
 
 #[tokio::test]
-async fn heartbeats_go_on_while_nobody_leads() {
+async fn heartbeats_continue_without_a_leader() {
     let stop = CancellationToken::new();
     let (address, fake) = start_anywhere(&stop).await;
     fake.registrations.store(2, Ordering::SeqCst);
@@ -352,7 +356,7 @@ async fn heartbeats_go_on_while_nobody_leads() {
 }
 
 #[tokio::test]
-async fn a_stop_does_not_wait_for_silent_replicas() {
+async fn stop_does_not_wait_for_unresponsive_replicas() {
     let stop = CancellationToken::new();
     let (mut list, fake) = start_anywhere(&stop).await;
     // Add listeners that accept connections but never reply.
@@ -392,7 +396,7 @@ async fn a_slow_leader_gets_one_request_and_time_to_reply() {
 }
 
 #[tokio::test]
-async fn a_foreign_registry_is_not_fatal_while_the_leader_is_silent() {
+async fn foreign_registry_is_not_fatal_while_leader_is_unresponsive() {
     let stop = CancellationToken::new();
     let (own, fake) = start_anywhere(&stop).await;
     let (foreign, _) = start_of(ClusterId([3; 16]), "127.0.0.1:0".parse().unwrap(), &stop).await;

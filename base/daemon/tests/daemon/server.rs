@@ -97,7 +97,7 @@ fn noise(seed: u64, length: usize) -> Vec<u8> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn hostile_bytes_hurt_nobody_else() {
+async fn malformed_input_does_not_affect_other_clients() {
     let running = start(metrics::router(|| Ok(()))).await;
     let address = running.address;
     const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -155,7 +155,7 @@ async fn hostile_bytes_hurt_nobody_else() {
 
 /// Hedged reads cancel many requests right after sending them, as this test does.
 #[tokio::test(flavor = "multi_thread")]
-async fn requests_that_are_called_off_at_once_do_not_end_the_connection() {
+async fn many_cancelled_requests_do_not_close_the_connection() {
     const HEADERS: u8 = 1;
     const RESET: u8 = 3;
     const SETTINGS: u8 = 4;
@@ -191,7 +191,7 @@ async fn requests_that_are_called_off_at_once_do_not_end_the_connection() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_first_bytes_tell_who_a_connection_is_for() {
+async fn first_bytes_select_the_protocol() {
     let running = start(Router::new().route("/", get(|| async { "page" }))).await;
     let address = running.address;
     let all = tokio::task::spawn_blocking(move || {
@@ -222,7 +222,7 @@ async fn the_first_bytes_tell_who_a_connection_is_for() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn inside_tls_the_agreed_protocol_tells_it() {
+async fn alpn_selects_the_protocol_inside_tls() {
     let running = start(Router::new().route("/", get(|| async { "page" }))).await;
     let request = b"GET / HTTP/1.1\r\nhost: x\r\n\r\n";
     for (protocol, sent, answer) in [
@@ -297,7 +297,7 @@ async fn stopping_lets_requests_finish_and_refuses_new_ones() {
 }
 
 #[tokio::test]
-async fn a_port_in_use_is_one_clear_line() {
+async fn bind_failure_gives_a_clear_one_line_error() {
     let listener = server::bind("127.0.0.1:0".parse().unwrap()).await.unwrap();
     let address = listener.local_addr().unwrap();
     let error = server::bind(address).await.unwrap_err();
@@ -307,7 +307,7 @@ async fn a_port_in_use_is_one_clear_line() {
 }
 
 #[tokio::test]
-async fn grpc_to_a_service_that_is_not_here_is_unimplemented() {
+async fn unknown_grpc_service_returns_unimplemented() {
     let running = start(Router::new()).await;
     let channel = channel::connect(&running.address.to_string(), None).unwrap();
     let mut client = eggs_proto::pb::registry_service_client::RegistryServiceClient::new(channel);

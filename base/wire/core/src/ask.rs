@@ -172,7 +172,7 @@ pub async fn ask_until_refused<T, L: Link, F: Future<Output = Outcome<T>>>(
     renew: impl Fn(),
     attempt: impl Fn(Arc<str>, bool) -> F,
 ) -> Result<T, Unanswered> {
-    let mut asking = Asking::new(question);
+    let mut asking = RequestAttempts::new(question);
     let mut attempts: Vec<(Arc<str>, Pin<Box<F>>)> = Vec::new();
     // Track the answer of the first replica in this round that rejects all requests, and whether every other
     // replica does the same.
@@ -247,7 +247,7 @@ pub async fn ask_until_refused<T, L: Link, F: Future<Output = Outcome<T>>>(
 
 /// The decision state of [`ask`]. It does not depend on the answer type, so it is compiled only once.
 #[derive(Debug)]
-struct Asking {
+struct RequestAttempts {
     question: Question,
     search: Search,
     /// Whether followers are asked to forward the request. An unresponsive leader is not a reason to set
@@ -259,14 +259,14 @@ struct Asking {
     worst: Option<(Arc<str>, bool)>,
 }
 
-impl Asking {
-    fn new(question: Question) -> Asking {
+impl RequestAttempts {
+    fn new(question: Question) -> RequestAttempts {
         let search = match question.manner {
             Strategy::Hedged(another_after) => Search::new(another_after, Backoff::default()),
             Strategy::OneByOne(first, longest) => Search::one_by_one(Backoff::between(first, longest)),
             Strategy::Once => Search::one_by_one(Backoff::default()),
         };
-        Asking { question, search, passes_on: false, said: BTreeMap::new(), worst: None }
+        RequestAttempts { question, search, passes_on: false, said: BTreeMap::new(), worst: None }
     }
 
     fn next(&mut self, leaders: &mut Leaders, now: Duration, entropy: u64) -> Next {

@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sequence_follows_the_answer_to_the_one_before() {
+    fn sequence_advances_only_after_previous_write_is_answered() {
         let mut lanes = Lanes::default();
         let first = lanes.take(|| 7);
         assert_eq!(first, Lane { session: SessionId(7), sequence: 1 });

@@ -10,10 +10,10 @@ fn blocks_read_back_over_a_restart() {
         assert_eq!(write(&store, *id, bytes).unwrap(), admission(*id, bytes).proof);
     }
     let totals = store.totals();
-    holds_still(&store, &all);
+    assert_holds_exactly(&store, &all);
     drop(store);
     let store = open(folder.path());
-    holds_still(&store, &all);
+    assert_holds_exactly(&store, &all);
     assert_eq!(store.totals().used_bytes, totals.used_bytes);
     for (id, bytes) in &all {
         let block = store.read(*id).unwrap();
@@ -28,7 +28,7 @@ fn blocks_read_back_over_a_restart() {
 }
 
 #[test]
-fn what_is_not_whole_and_right_is_not_there() {
+fn block_with_wrong_size_or_crc_is_not_stored() {
     for length in [5000, 400_000] {
         let (folder, store) = disk();
         let (id, bytes) = (block(1), Bytes::from(contents(1, length)));
@@ -61,7 +61,7 @@ fn what_is_not_whole_and_right_is_not_there() {
 }
 
 #[test]
-fn a_repeated_write_gets_the_same_proof_and_other_contents_are_refused() {
+fn repeated_write_is_idempotent_and_different_contents_are_rejected() {
     let (_folder, store) = disk();
     let (id, bytes) = (block(1), contents(1, 5000));
     let proof = write(&store, id, &bytes).unwrap();
@@ -102,7 +102,7 @@ fn many_blocks_share_one_sync() {
 }
 
 #[test]
-fn in_one_request_each_block_stands_for_itself() {
+fn blocks_in_a_batch_succeed_or_fail_independently() {
     let (_folder, store) = disk();
     let bytes = contents(1, 5000);
     write(&store, block(1), &bytes).unwrap();
@@ -124,7 +124,7 @@ fn in_one_request_each_block_stands_for_itself() {
 }
 
 #[test]
-fn a_repeated_write_mends_a_damaged_block() {
+fn repeated_write_repairs_damaged_block() {
     for length in [5000, 400_000] {
         let (folder, store) = disk();
         let (id, bytes) = (block(1), contents(1, length));
@@ -134,12 +134,14 @@ fn a_repeated_write_mends_a_damaged_block() {
         let damages: [fn(Extent) -> u32; 3] =
             [|extent| extent.data_at + 77, |extent| extent.offset + 20, |extent| extent.sums_at()];
         for damage in damages {
-            let lies = place(&store, id);
-            segment_of(folder.path(), lies).write_all_at(b"?!", damage(lies.extent()).into()).unwrap();
+            let location = place(&store, id);
+            segment_of(folder.path(), location)
+                .write_all_at(b"?!", damage(location.extent()).into())
+                .unwrap();
             assert_eq!(code(read(&store, id)), Some(BlockError::Corrupt));
             write(&store, id, &bytes).unwrap();
             assert_eq!(read(&store, id).unwrap(), bytes);
-            assert_ne!(place(&store, id), lies);
+            assert_ne!(place(&store, id), location);
             assert_eq!(store.totals().blocks, 2);
         }
         drop(store);
@@ -151,7 +153,7 @@ fn a_repeated_write_mends_a_damaged_block() {
 }
 
 #[test]
-fn every_damage_of_a_block_is_found() {
+fn any_damage_to_a_block_is_detected() {
     let (folder, store) = disk();
     let (id, bytes) = (block(1), contents(1, 300));
     write(&store, id, &bytes).unwrap();
@@ -188,7 +190,7 @@ fn every_damage_of_a_block_is_found() {
 }
 
 #[test]
-fn a_check_says_what_is_wrong() {
+fn check_distinguishes_wrong_size_from_wrong_crc() {
     let (_folder, store) = disk();
     let bytes = contents(1, 100_000);
     write(&store, block(1), &bytes).unwrap();
@@ -199,7 +201,7 @@ fn a_check_says_what_is_wrong() {
 }
 
 #[test]
-fn erasing_is_idempotent_and_gives_the_room_back() {
+fn erase_is_idempotent_and_frees_space() {
     let (folder, store) = disk();
     let (id, bytes) = (block(1), contents(1, 3_000_000));
     store.erase(id).unwrap();
@@ -227,7 +229,7 @@ fn erasing_is_idempotent_and_gives_the_room_back() {
 }
 
 #[test]
-fn one_block_is_written_or_erased_by_one_at_a_time() {
+fn block_being_written_is_busy_for_writes_and_erases() {
     let (_folder, store) = disk();
     for length in [5000, 400_000] {
         let (id, bytes) = (block(length as u64), contents(1, length));
@@ -241,7 +243,7 @@ fn one_block_is_written_or_erased_by_one_at_a_time() {
 }
 
 #[test]
-fn many_writers_do_not_disturb_each_other() {
+fn concurrent_writers_do_not_interfere() {
     let (folder, store) = disk();
     std::thread::scope(|scope| {
         for thread in 0..8 {
@@ -270,7 +272,7 @@ fn many_writers_do_not_disturb_each_other() {
 }
 
 #[test]
-fn part_of_a_cell_comes_with_the_crcs_of_the_rest() {
+fn partial_cell_read_returns_crcs_of_the_rest() {
     const CELL: usize = 5 * 4096;
     let (_folder, store) = disk();
     let (id, bytes) = (block(1 << 40 | 9), contents(1, 3 * CELL + 100));
@@ -295,7 +297,7 @@ fn part_of_a_cell_comes_with_the_crcs_of_the_rest() {
 }
 
 #[test]
-fn long_ranges_and_their_crcs_are_right_past_the_page_cache_and_through_it() {
+fn direct_and_cached_long_reads_return_correct_data_and_crcs() {
     const SIZE: usize = (3 << 20) + 100;
     let (_folder, store) = disk();
     let id = block(1 << 40 | 9);

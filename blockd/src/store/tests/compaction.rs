@@ -27,7 +27,7 @@ fn filled() -> (TempDir, Arc<Store>, Blocks) {
 }
 
 #[test]
-fn dead_segments_go_and_half_dead_ones_are_moved() {
+fn dead_segments_are_removed_and_half_dead_ones_compacted() {
     let (folder, store, mut all) = filled();
     let before = segments(folder.path());
     assert!(before > 8, "{before}");
@@ -42,7 +42,7 @@ fn dead_segments_go_and_half_dead_ones_are_moved() {
     });
     let held = store.read(all[3].0).unwrap();
     store.maintain(&never).unwrap();
-    holds_still(&store, &all);
+    assert_holds_exactly(&store, &all);
     assert!(segments(folder.path()) < before, "{before}");
     assert_eq!(held.read_at(0, 100).unwrap(), all[3].1[..100]);
     drop(held);
@@ -50,11 +50,11 @@ fn dead_segments_go_and_half_dead_ones_are_moved() {
     let totals = store.totals();
     drop(store);
     let store = open_small(folder.path());
-    holds_still(&store, &all);
+    assert_holds_exactly(&store, &all);
     assert_eq!(store.totals().used_bytes, totals.used_bytes);
     drop(store);
     fs::remove_file(folder.path().join("journal")).unwrap();
-    holds_still(&open_small(folder.path()), &all);
+    assert_holds_exactly(&open_small(folder.path()), &all);
     for (id, _) in &all {
         let store = open_small(folder.path());
         store.erase(*id).unwrap();
@@ -85,11 +85,11 @@ fn an_open_segment_is_compacted_when_half_is_dead_or_the_disk_is_idle() {
     assert!(dead_after_maintenance() > 1 << 20);
     assert_eq!(dead_after_maintenance(), 0);
     assert_eq!(segments(folder.path()), 1);
-    holds_still(&store, &all);
+    assert_holds_exactly(&store, &all);
     let copy = copied(folder.path());
-    holds_still(&open(copy.path()), &all);
+    assert_holds_exactly(&open(copy.path()), &all);
     fs::remove_file(copy.path().join("journal")).unwrap();
-    holds_still(&open(copy.path()), &all);
+    assert_holds_exactly(&open(copy.path()), &all);
 }
 
 #[test]
@@ -107,7 +107,7 @@ fn an_arriving_block_does_not_seal_its_segment() {
 }
 
 #[test]
-fn an_early_seal_is_repeated_after_the_disk_was_full() {
+fn early_seal_is_retried_after_disk_was_full() {
     let folder = closed_disk();
     let (store, faults) = open_faulty(folder.path());
     let all = blocks(&[3000; 500]);
@@ -121,7 +121,7 @@ fn an_early_seal_is_repeated_after_the_disk_was_full() {
 }
 
 #[test]
-fn a_crash_in_mid_compaction_loses_nothing_and_revives_nothing() {
+fn crash_during_compaction_neither_loses_nor_resurrects_blocks() {
     let (folder, store, all) = filled();
     for (id, _) in all.iter().step_by(2) {
         store.erase(*id).unwrap();
@@ -144,21 +144,23 @@ fn a_crash_in_mid_compaction_loses_nothing_and_revives_nothing() {
         };
         store.compact(victim, &stop).unwrap();
         let copy = copied(folder.path());
-        holds_still(&open_small(copy.path()), &kept);
+        assert_holds_exactly(&open_small(copy.path()), &kept);
         fs::remove_file(copy.path().join("journal")).unwrap();
-        holds_still(&open_small(copy.path()), &kept);
+        assert_holds_exactly(&open_small(copy.path()), &kept);
     }
-    holds_still(&store, &kept);
+    assert_holds_exactly(&store, &kept);
 }
 
 #[test]
-fn damage_is_moved_as_damage() {
+fn damaged_block_stays_detectably_corrupt_after_compaction() {
     let (folder, store, all) = filled();
     let hurt = all[5].0;
-    let lies = place(&store, hurt);
-    segment_of(folder.path(), lies).write_all_at(b"rot", (lies.extent().data_at + 9000).into()).unwrap();
-    store.compact(lies.segment, &never).unwrap();
-    assert_ne!(place(&store, hurt).segment, lies.segment);
+    let location = place(&store, hurt);
+    segment_of(folder.path(), location)
+        .write_all_at(b"rot", (location.extent().data_at + 9000).into())
+        .unwrap();
+    store.compact(location.segment, &never).unwrap();
+    assert_ne!(place(&store, hurt).segment, location.segment);
     assert_eq!(code(read(&store, hurt)), Some(BlockError::Corrupt));
     assert_eq!(store.read(hurt).unwrap().read_at(0, 8192).unwrap(), all[5].1[..8192]);
     let others: Vec<_> = all.iter().filter(|(id, _)| *id != hurt).cloned().collect();
@@ -168,7 +170,7 @@ fn damage_is_moved_as_damage() {
 }
 
 #[test]
-fn the_journal_does_not_grow_for_ever() {
+fn maintenance_shrinks_the_journal() {
     let (folder, store) = disk();
     let ids: Vec<_> = (0..8000).map(block).collect();
     let all = || ids.iter().map(|id| wanted(*id, b"a few bytes")).collect();

@@ -7,7 +7,7 @@ fn journal(folder: &Path) -> PathBuf {
 }
 
 #[test]
-fn without_a_journal_the_segments_tell_everything() {
+fn index_is_rebuilt_from_segments_without_journal() {
     let (folder, store) = disk();
     let mut all = blocks(&LENGTHS);
     write_all(&store, &all);
@@ -25,12 +25,12 @@ fn without_a_journal_the_segments_tell_everything() {
     for damage in damages {
         damage(&journal(folder.path()));
         let store = open(folder.path());
-        holds_still(&store, &all);
+        assert_holds_exactly(&store, &all);
         drop(store);
         // The journal was rewritten.
         let bytes = fs::read(journal(folder.path())).unwrap();
         assert_eq!(bytes.len(), 32 * (1 + all.len()));
-        holds_still(&open(folder.path()), &all);
+        assert_holds_exactly(&open(folder.path()), &all);
     }
 }
 
@@ -46,12 +46,12 @@ fn a_torn_end_of_the_journal_loses_nothing() {
         // Truncate the journal as if its end had not been durable. This even drops the erasure, which the
         // record's header also records.
         fs::File::options().write(true).open(journal(copy.path())).unwrap().set_len(cut).unwrap();
-        holds_still(&open(copy.path()), &all);
+        assert_holds_exactly(&open(copy.path()), &all);
     }
 }
 
 #[test]
-fn what_was_not_durable_is_whole_or_not_there() {
+fn unsynced_blocks_are_either_intact_or_absent() {
     let (folder, store) = disk();
     let kept = blocks(&[5000, 70_000, 300_000]);
     write_all(&store, &kept);
@@ -76,19 +76,19 @@ fn what_was_not_durable_is_whole_or_not_there() {
             let mut expected: Vec<_> = kept.iter().chain(&late).cloned().collect();
             expected.remove(kept.len() + torn);
             let store = open(copy.path());
-            holds_still(&store, &expected);
+            assert_holds_exactly(&store, &expected);
             // The torn block can be written again.
             write(&store, late[torn].0, &late[torn].1).unwrap();
             drop(store);
             fs::remove_file(journal(copy.path())).unwrap();
             let all: Vec<_> = kept.iter().chain(&late).cloned().collect();
-            holds_still(&open(copy.path()), &all);
+            assert_holds_exactly(&open(copy.path()), &all);
         }
     }
 }
 
 #[test]
-fn what_is_arriving_when_it_stops_is_gone_and_hides_nothing() {
+fn partial_block_is_dropped_after_crash_and_later_blocks_survive() {
     let (folder, store) = disk();
     let bytes = Bytes::from(contents(1, 2_000_000));
     let mut arriving = begin(&store, block(1), &bytes);
@@ -113,7 +113,7 @@ fn what_is_arriving_when_it_stops_is_gone_and_hides_nothing() {
 /// Runs without compaction, because copying many files is not atomic, and the copy could miss a moving block
 /// at both of its locations.
 #[test]
-fn a_disk_copied_at_any_moment_holds_all_that_was_proved() {
+fn disk_copied_at_any_moment_has_all_acknowledged_changes() {
     let folder = closed_disk();
     let store = open_small(folder.path());
     let done = Mutex::new(HashSet::new());
@@ -156,7 +156,7 @@ fn a_disk_copied_at_any_moment_holds_all_that_was_proved() {
 }
 
 #[test]
-fn a_failed_sync_is_not_believed_again() {
+fn segment_is_not_reused_after_failed_sync() {
     let folder = closed_disk();
     let (store, faults) = open_faulty(folder.path());
     for length in [300, 300_000] {
@@ -177,7 +177,7 @@ fn a_failed_sync_is_not_believed_again() {
 }
 
 #[test]
-fn a_failing_journal_erases_nothing_and_is_written_anew() {
+fn erases_fail_after_journal_error_until_journal_is_rewritten() {
     let folder = closed_disk();
     for on in [Doing::Write, Doing::Sync] {
         let (store, faults) = open_faulty(folder.path());
@@ -203,7 +203,7 @@ fn read_bytes(store: &Store, id: BlockId) -> Vec<u8> {
 }
 
 #[test]
-fn places_that_cannot_be_read_cost_only_their_blocks() {
+fn read_errors_affect_only_the_unreadable_blocks() {
     let folder = closed_disk();
     let (store, faults) = open_faulty(folder.path());
     let bytes = contents(1, 5000);
@@ -224,7 +224,7 @@ fn places_that_cannot_be_read_cost_only_their_blocks() {
 }
 
 #[test]
-fn a_segment_that_is_gone_takes_only_its_blocks_along() {
+fn missing_segment_loses_only_its_own_blocks() {
     let (folder, store) = disk();
     write(&store, block(1), b"small").unwrap();
     write(&store, block(2), &contents(1, 300_000)).unwrap();
@@ -239,7 +239,7 @@ fn a_segment_that_is_gone_takes_only_its_blocks_along() {
 }
 
 #[test]
-fn rotten_headers_cost_nothing_while_the_journal_knows_their_blocks() {
+fn blocks_with_corrupt_headers_stay_readable_via_journal() {
     let (folder, store) = disk();
     let all = blocks(&[100, 5000, 400_000]);
     write_all(&store, &all);
@@ -260,5 +260,5 @@ fn rotten_headers_cost_nothing_while_the_journal_knows_their_blocks() {
     let store = open(folder.path());
     write_all(&store, &all);
     drop(store);
-    holds_still(&open(folder.path()), &all);
+    assert_holds_exactly(&open(folder.path()), &all);
 }

@@ -32,7 +32,7 @@ fn only_empty_folders_are_formatted() {
 }
 
 #[test]
-fn what_is_not_our_disk_is_refused_untouched() {
+fn foreign_or_invalid_disk_is_rejected_unmodified() {
     let (folder, store) = disk();
     assert!(matches!(problem(folder.path()), OpenProblem::InUse));
     drop(store);
@@ -65,7 +65,7 @@ fn what_is_not_our_disk_is_refused_untouched() {
 }
 
 #[test]
-fn a_disk_that_vanishes_is_noticed_and_not_made_again() {
+fn vanished_disk_is_detected_and_not_recreated() {
     let damages: [fn(&Path); 5] = [
         |path| fs::remove_dir_all(path).unwrap(),
         |path| fs::remove_file(path.join("identity")).unwrap(),

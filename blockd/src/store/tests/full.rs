@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_full_disk_refuses_and_stays_clean() {
+fn full_disk_rejects_writes_and_stays_consistent() {
     let tmpfs = Tmpfs::mount("size=8m");
     format(tmpfs.0.path(), &identity()).unwrap();
     let store = open(tmpfs.0.path());
@@ -45,7 +45,7 @@ fn a_full_disk_refuses_and_stays_clean() {
 }
 
 #[test]
-fn a_disk_that_fills_in_spite_of_its_reserve_leaves_nothing_behind() {
+fn enospc_despite_reserve_leaves_no_partial_block() {
     for size in [300, 5000, 300_000] {
         let tmpfs = Tmpfs::mount("size=8m");
         format(tmpfs.0.path(), &identity()).unwrap();
@@ -72,7 +72,7 @@ fn a_disk_that_fills_in_spite_of_its_reserve_leaves_nothing_behind() {
 }
 
 #[test]
-fn a_disk_mounted_read_only_has_no_room_but_reads() {
+fn read_only_disk_reports_no_space_but_serves_reads() {
     let tmpfs = Tmpfs::mount("size=8m");
     format(tmpfs.0.path(), &identity()).unwrap();
     let store = open(tmpfs.0.path());

@@ -176,7 +176,7 @@ fn copied(folder: &Path) -> TempDir {
     copy
 }
 
-fn holds_still(store: &Store, all: &[(BlockId, Vec<u8>)]) {
+fn assert_holds_exactly(store: &Store, all: &[(BlockId, Vec<u8>)]) {
     for (id, bytes) in all {
         assert!(&read(store, *id).unwrap() == bytes, "block {id}");
     }

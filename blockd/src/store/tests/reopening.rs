@@ -1,7 +1,7 @@
 //! Tests of recovery when a disk is reopened. A good copy of a block is never discarded for a worse one, and
 //! nothing is discarded before its replacement is durable.
 
-use super::incoming::Streamed;
+use super::incoming::StreamedRecord;
 use super::*;
 
 fn try_open(path: &Path, faults: Vec<Fault>) -> Result<Arc<Store>, OpenError> {
@@ -26,26 +26,26 @@ fn moved() -> (TempDir, Vec<(BlockId, Vec<u8>)>, Location) {
     let store = open_small(folder.path());
     let all = blocks(&[700_000, 900_000, 300_000]);
     write_all(&store, &all);
-    let lay = place(&store, all[0].0);
+    let old_location = place(&store, all[0].0);
     let known = journal(folder.path());
-    let file = segment_path(folder.path(), lay.segment);
+    let file = segment_path(folder.path(), old_location.segment);
     let kept = folder.path().join("kept");
     fs::hard_link(&file, &kept).unwrap();
-    assert!(store.compact(lay.segment, &|| false).unwrap());
-    assert_ne!(place(&store, all[0].0), lay);
+    assert!(store.compact(old_location.segment, &|| false).unwrap());
+    assert_ne!(place(&store, all[0].0), old_location);
     let copy = copied_with(folder.path(), &known);
-    fs::copy(kept, segment_path(copy.path(), lay.segment)).unwrap();
-    (copy, all, lay)
+    fs::copy(kept, segment_path(copy.path(), old_location.segment)).unwrap();
+    (copy, all, old_location)
 }
 
 #[test]
-fn a_copy_without_its_checksums_does_not_take_the_place_of_the_original() {
+fn copy_without_checksums_does_not_replace_original() {
     let (folder, store) = disk();
     let all = blocks(&[300_000, 700_000]);
     write_all(&store, &all);
     let (id, bytes) = &all[1];
-    let lies = place(&store, *id);
-    let mut copy = Streamed::begin(&store, Record::block(*id, lies.size, lies.crc)).unwrap();
+    let location = place(&store, *id);
+    let mut copy = StreamedRecord::begin(&store, Record::block(*id, location.size, location.crc)).unwrap();
     copy.write(0, bytes).unwrap();
     for lose_journal in [false, true] {
         let stopped = copied(folder.path());
@@ -53,18 +53,18 @@ fn a_copy_without_its_checksums_does_not_take_the_place_of_the_original() {
             fs::remove_file(stopped.path().join("journal")).unwrap();
         }
         for _ in 0..2 {
-            holds_still(&open(stopped.path()), &all);
+            assert_holds_exactly(&open(stopped.path()), &all);
         }
     }
 }
 
 #[test]
-fn a_copy_takes_the_place_of_a_marked_original() {
-    let (folder, all, lay) = moved();
+fn copy_replaces_original_marked_as_erased() {
+    let (folder, all, old_location) = moved();
     for _ in 0..2 {
         let store = open_small(folder.path());
-        holds_still(&store, &all);
-        assert_ne!(place(&store, all[0].0), lay);
+        assert_holds_exactly(&store, &all);
+        assert_ne!(place(&store, all[0].0), old_location);
     }
 }
 
@@ -91,14 +91,16 @@ fn only_blocks_that_are_really_lost_reset_the_counter() {
 }
 
 #[test]
-fn a_copy_is_durable_before_the_original_is_given_up() {
-    let (folder, all, lay) = moved();
+fn copy_is_synced_before_original_is_erased() {
+    let (folder, all, old_location) = moved();
     let refused = try_open(folder.path(), vec![fault(Doing::Sync, ".seg", Some(Errno::IO), 1)]);
     assert!(refused.unwrap_err().problem.is_loss());
-    let mut bytes = vec![0; lay.size as usize];
-    segment_of(folder.path(), lay).read_exact_at(&mut bytes, lay.extent().data_at.into()).unwrap();
+    let mut bytes = vec![0; old_location.size as usize];
+    segment_of(folder.path(), old_location)
+        .read_exact_at(&mut bytes, old_location.extent().data_at.into())
+        .unwrap();
     assert!(bytes == all[0].1);
-    holds_still(&open_small(folder.path()), &all);
+    assert_holds_exactly(&open_small(folder.path()), &all);
 }
 
 #[test]
@@ -123,7 +125,7 @@ fn a_copy_that_was_never_durable_is_not_preferred() {
 }
 
 #[test]
-fn an_opening_that_stops_half_way_tells_the_old_journal_nothing() {
+fn interrupted_open_leaves_old_journal_unchanged() {
     let folder = closed_disk();
     let store = open_small(folder.path());
     let known = journal(folder.path());
@@ -135,7 +137,7 @@ fn an_opening_that_stops_half_way_tells_the_old_journal_nothing() {
     assert!(refused.unwrap_err().problem.is_loss());
     assert!(journal(copy.path()) == known);
     // The segments are now sealed, but the journal does not record that.
-    holds_still(&open_small(copy.path()), &all);
+    assert_holds_exactly(&open_small(copy.path()), &all);
 }
 
 #[test]
@@ -153,7 +155,7 @@ fn a_read_that_fails_while_a_disk_opens_erases_nothing() {
         let result = Store::open(copy.path(), CLUSTER, options);
         opened += u32::from(result.is_ok());
         drop(result);
-        holds_still(&open(copy.path()), &all);
+        assert_holds_exactly(&open(copy.path()), &all);
         if faults.are_left() {
             break;
         }
@@ -162,7 +164,7 @@ fn a_read_that_fails_while_a_disk_opens_erases_nothing() {
 }
 
 #[test]
-fn a_full_disk_opens_and_goes_on_when_there_is_room() {
+fn full_disk_opens_and_recovers_once_space_is_free() {
     let (folder, store) = disk();
     let all = blocks(&[100, 5000, 300_000]);
     let known = journal(folder.path());
@@ -170,12 +172,12 @@ fn a_full_disk_opens_and_goes_on_when_there_is_room() {
     let copy = copied_with(folder.path(), &known);
     let store =
         try_open(copy.path(), vec![fault(Doing::Write, "journal.new", Some(Errno::NOSPC), 1)]).unwrap();
-    holds_still(&store, &all);
+    assert_holds_exactly(&store, &all);
     assert_eq!(code(store.erase(all[0].0)), Some(BlockError::Io));
     store.maintain(&|| false).unwrap();
     store.erase(all[0].0).unwrap();
     drop(store);
-    holds_still(&open(copy.path()), &all[1..]);
+    assert_holds_exactly(&open(copy.path()), &all[1..]);
 }
 
 #[test]
@@ -191,7 +193,7 @@ fn a_journal_without_a_durable_name_is_written_again() {
     write(&store, all[1].0, &all[1].1).unwrap();
     store.maintain(&|| false).unwrap();
     store.erase(all[0].0).unwrap();
-    holds_still(&open(copied(folder.path()).path()), &all[1..]);
+    assert_holds_exactly(&open(copied(folder.path()).path()), &all[1..]);
 }
 
 #[test]
@@ -201,9 +203,9 @@ fn a_journal_is_rewritten_in_spite_of_a_failed_segment() {
     let all = blocks(&[100, 5000, 7000]);
     write(&store, all[0].0, &all[0].1).unwrap();
     write(&store, all[1].0, &all[1].1).unwrap();
-    let lay = place(&store, all[0].0);
+    let old_location = place(&store, all[0].0);
     let mut header = [0; 64];
-    segment_of(folder.path(), lay).read_exact_at(&mut header, lay.offset.into()).unwrap();
+    segment_of(folder.path(), old_location).read_exact_at(&mut header, old_location.offset.into()).unwrap();
     faults.set(vec![fault(Doing::Sync, ".seg", Some(Errno::IO), 1)]);
     assert_eq!(code(write(&store, all[2].0, &all[2].1)), Some(BlockError::Io));
     store.erase(all[0].0).unwrap();
@@ -211,29 +213,29 @@ fn a_journal_is_rewritten_in_spite_of_a_failed_segment() {
         store.rewrite_journal().unwrap();
         // Simulate a power failure in which the header's erasure mark never became durable.
         let copy = copied(folder.path());
-        segment_of(copy.path(), lay).write_all_at(&header, lay.offset.into()).unwrap();
-        holds_still(&open(copy.path()), &all[1..2]);
+        segment_of(copy.path(), old_location).write_all_at(&header, old_location.offset.into()).unwrap();
+        assert_holds_exactly(&open(copy.path()), &all[1..2]);
     }
 }
 
 #[test]
-fn a_large_block_that_cannot_be_read_does_not_keep_the_others_from_being_moved() {
+fn compaction_skips_unreadable_large_block() {
     let folder = closed_disk();
     let (options, faults) = faulty(Vec::new());
     let store = open_with(folder.path(), Options { segment_bytes: Some(1 << 20), ..options });
     let all = blocks(&[500_000, 600_000, 300_000]);
     write_all(&store, &all);
-    let lay = place(&store, all[0].0);
-    assert_eq!(place(&store, all[1].0).segment, lay.segment);
+    let old_location = place(&store, all[0].0);
+    assert_eq!(place(&store, all[1].0).segment, old_location.segment);
     faults.set(vec![fault(Doing::Read, ".seg", Some(Errno::IO), 1)]);
-    assert!(!store.compact(lay.segment, &|| false).unwrap());
-    assert_eq!(place(&store, all[0].0), lay);
-    assert_ne!(place(&store, all[1].0).segment, lay.segment);
-    holds_still(&store, &all);
+    assert!(!store.compact(old_location.segment, &|| false).unwrap());
+    assert_eq!(place(&store, all[0].0), old_location);
+    assert_ne!(place(&store, all[1].0).segment, old_location.segment);
+    assert_holds_exactly(&store, &all);
 }
 
 #[test]
-fn a_block_named_twice_is_erased_once_and_not_before() {
+fn duplicate_blocks_in_erase_batch_share_one_result() {
     let folder = closed_disk();
     let (store, faults) = open_faulty(folder.path());
     let named = [block(1), block(1), block(2), block(1)];
@@ -254,10 +256,11 @@ fn a_block_that_moves_while_it_is_checked_is_not_corrupt() {
     let bytes = contents(1, 300_000);
     write(&store, block(1), &bytes).unwrap();
     let checked = store.read(block(1)).unwrap();
-    let lies = place(&store, block(1));
-    let mut copy = Streamed::begin(&store, Record::block(block(1), lies.size, lies.crc)).unwrap();
+    let location = place(&store, block(1));
+    let mut copy =
+        StreamedRecord::begin(&store, Record::block(block(1), location.size, location.crc)).unwrap();
     copy.write(0, &bytes).unwrap();
-    let mut sums = eggs_blockd_core::record::PageSums::new(block(1), lies.size);
+    let mut sums = eggs_blockd_core::record::PageSums::new(block(1), location.size);
     sums.push(&bytes);
     copy.finish(&sums.finish()).unwrap();
     store.placed(&[(block(1), copy.place)]);
@@ -266,7 +269,7 @@ fn a_block_that_moves_while_it_is_checked_is_not_corrupt() {
 }
 
 #[test]
-fn what_a_disk_holds_is_told_while_it_hangs() {
+fn totals_are_available_while_disk_hangs() {
     let (_folder, store) = disk();
     write(&store, block(1), b"contents").unwrap();
     let before = store.totals();
@@ -276,7 +279,7 @@ fn what_a_disk_holds_is_told_while_it_hangs() {
 }
 
 #[test]
-fn a_dying_disk_is_given_up_soon() {
+fn open_fails_early_after_many_read_errors() {
     let (folder, store) = disk();
     write(&store, block(1), &contents(1, 6_000_000)).unwrap();
     let copy = copied(folder.path());

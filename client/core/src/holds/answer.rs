@@ -9,9 +9,9 @@ use eggs_proto::pb::shard_request::Op;
 use eggs_proto::{InodeId, ServiceError, ShardError, pb, policy};
 
 use super::Sequence;
-use super::name_cache::{Known, Listed, Name};
+use super::name_cache::{CachedName, ListingProgress, NameCache};
 
-impl Known {
+impl NameCache {
     /// Answers a read, if all is known that it asks for.
     pub fn answer(&mut self, op: &Op) -> Option<Reply> {
         match op {
@@ -37,8 +37,8 @@ impl Known {
         let found = self.name(walk.start, name);
         reply.policies = Some(self.directories.get(&InodeId(walk.start))?.policies.clone());
         let (target, created_at) = match found {
-            Name::Present { target, created_at, .. } if !target.is_link() => (target, created_at),
-            Name::Absent => {
+            CachedName::Present { target, created_at, .. } if !target.is_link() => (target, created_at),
+            CachedName::Absent => {
                 reply.stopped = Some(ShardError::NotFound.with(format_args!("'{}'", name.escape_ascii())));
                 return Some(reply);
             }
@@ -74,15 +74,17 @@ impl Known {
 
     fn list(&self, list: &pb::List) -> Option<pb::ListReply> {
         let inode = InodeId(list.directory);
-        let directory = self.directories.get(&inode).filter(|it| it.listed == Listed::All)?;
+        let directory = self.directories.get(&inode).filter(|it| it.listed == ListingProgress::All)?;
         let limit = if list.limit == 0 { PAGE_ENTRIES_MAX } else { list.limit.min(PAGE_ENTRIES_MAX) };
         let mut reply = pb::ListReply::default();
         let after = (Bound::Excluded(&list.after_name), Bound::Unbounded);
         for (name, (found, _)) in directory.names.range::<Bytes, _>(after) {
             let (target, created_at, is_placeholder) = match *found {
-                Name::Present { target, created_at, is_placeholder } => (target, created_at, is_placeholder),
-                Name::Absent => continue,
-                Name::Unknown => return None,
+                CachedName::Present { target, created_at, is_placeholder } => {
+                    (target, created_at, is_placeholder)
+                }
+                CachedName::Absent => continue,
+                CachedName::Unknown => return None,
             };
             if reply.entries.len() == limit as usize {
                 reply.more = true;
@@ -114,7 +116,7 @@ impl Known {
             Op::Walk(walk) if walk.at == 0 => {
                 let directory = self.directories.get(&InodeId(walk.start));
                 Some(match directory.zip(walk.components.first()).map(|(it, name)| it.name(name)) {
-                    Some((Name::Present { target, .. }, changed)) => changed.max(self.changed(target)),
+                    Some((CachedName::Present { target, .. }, changed)) => changed.max(self.changed(target)),
                     Some((_, changed)) => changed,
                     None => self.changed(InodeId(walk.start)),
                 })

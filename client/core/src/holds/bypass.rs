@@ -12,7 +12,7 @@ use eggs_proto::pb::write_result::Result as Written;
 use eggs_proto::{InodeId, pb};
 
 use super::holder::Holder;
-use super::name_cache::{Known, Listed, Name};
+use super::name_cache::{CachedName, ListingProgress, NameCache};
 use super::{Bypass, Holds, Place, Sequence, SharedState};
 
 /// What a write does to names if it succeeds.
@@ -40,7 +40,7 @@ pub(super) struct Expectation {
 /// What a write has done.
 #[derive(Debug, Default)]
 struct Outcome {
-    names: Vec<(Place, Name)>,
+    names: Vec<(Place, CachedName)>,
     /// The directories whose times are those of the write, and those whose times have not changed.
     touched: Vec<InodeId>,
     untouched: Vec<InodeId>,
@@ -49,7 +49,7 @@ struct Outcome {
 }
 
 impl Effect {
-    fn of(op: &Op, known: &mut Known) -> Option<Effect> {
+    fn of(op: &Op, known: &mut NameCache) -> Option<Effect> {
         let place = |directory: &u64, name: &bytes::Bytes| (InodeId(*directory), name.clone());
         Some(match op {
             Op::PutSmall(pb::PutSmall { directory, name, expected, .. })
@@ -90,8 +90,11 @@ impl Effect {
     /// `None`: the write was refused.
     fn outcome(self, result: &pb::WriteResult) -> Option<Outcome> {
         let created_at = result.time;
-        let present =
-            |target, is_placeholder| Name::Present { target: InodeId(target), created_at, is_placeholder };
+        let present = |target, is_placeholder| CachedName::Present {
+            target: InodeId(target),
+            created_at,
+            is_placeholder,
+        };
         let mut outcome = Outcome { touched: self.directories().to_vec(), ..Outcome::default() };
         outcome.names = match (self, result.result.as_ref()?) {
             (Effect::Publishes(place), Written::Link(reply)) => {
@@ -106,16 +109,18 @@ impl Effect {
                 outcome.new_file = Some(new);
                 vec![(place, present(reply.inode, None))]
             }
-            (Effect::Removes(place), Written::Done(_) | Written::Link(_)) => vec![(place, Name::Absent)],
+            (Effect::Removes(place), Written::Done(_) | Written::Link(_)) => {
+                vec![(place, CachedName::Absent)]
+            }
             (Effect::RemovesDirectory(place, target), Written::Done(_)) => {
                 outcome.removed_directory = Some(target);
-                vec![(place, Name::Absent)]
+                vec![(place, CachedName::Absent)]
             }
             (Effect::MakesDirectory(place), Written::LocalMkdir(reply)) => {
                 vec![(place, present(reply.inode, Some(false)))]
             }
             (Effect::Moves(from, to), Written::Link(reply)) => {
-                vec![(from, Name::Absent), (to, present(reply.inode, Some(false)))]
+                vec![(from, CachedName::Absent), (to, present(reply.inode, Some(false)))]
             }
             (Effect::Links(from, to), Written::HardLink(reply)) => {
                 outcome.touched = vec![to.0];
@@ -136,8 +141,9 @@ impl Holder {
         }
         let effect = Effect::of(op, &mut self.known)?;
         let known = &self.known;
-        let is_held =
-            |inode: &InodeId| known.directories.get(inode).is_some_and(|it| it.listed != Listed::Nothing);
+        let is_held = |inode: &InodeId| {
+            known.directories.get(inode).is_some_and(|it| it.listed != ListingProgress::Nothing)
+        };
         let held = effect.directories().into_iter().filter(is_held);
         let directories: Vec<_> = held.map(|inode| (inode, known.attributes(inode).cloned())).collect();
         if directories.is_empty() {
@@ -155,7 +161,7 @@ impl Holder {
     fn keep_current(&self, outcome: &mut Outcome, asked: Sequence, shared: &SharedState) {
         outcome.names.retain(|(place, _)| {
             let last = self.known.directories.get(&place.0).and_then(|it| it.names.get(&place.1));
-            last == Some(&(Name::Unknown, asked)) && shared.passing.get(place) == Some(&1)
+            last == Some(&(CachedName::Unknown, asked)) && shared.passing.get(place) == Some(&1)
         });
         outcome.touched.retain(|&directory| self.known.changed(directory) == asked);
         outcome.untouched.retain(|&directory| self.known.changed(directory) == asked);

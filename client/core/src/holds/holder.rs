@@ -12,11 +12,11 @@ use eggs_proto::pb::{shard_reply, shard_request};
 use eggs_proto::{InodeId, InodeType, ShardId, pb};
 
 use super::burial::Destinations;
-use super::jobs::Task;
-use super::name_cache::{Directory, Known, Listed};
-use super::predict::{Kind, Prediction, Predictor, as_move};
-use super::replay::{Late, Step, first_step};
-use super::scope::{self, Scope};
+use super::jobs::HolderJobKind;
+use super::name_cache::{CachedDirectory, ListingProgress, NameCache};
+use super::predict::{NewInodeKind, Prediction, Predictor, as_move};
+use super::replay::{Late, ReplayStep, first_step};
+use super::scope::{self, WriteScope};
 use super::{Change, Now, Place, Sequence, SharedState, Urgency};
 use crate::lease::Tenure;
 
@@ -24,7 +24,8 @@ use crate::lease::Tenure;
 const AGE_MAX: Duration = Duration::from_secs(1);
 const BYTES_MAX: usize = 64 << 20;
 const ITEMS_MAX: usize = 8192;
-const KINDS: [Kind; 4] = [Kind::Inline, Kind::WithBlocks, Kind::Directory, Kind::Symlink];
+const KINDS: [NewInodeKind; 4] =
+    [NewInodeKind::Inline, NewInodeKind::WithBlocks, NewInodeKind::Directory, NewInodeKind::Symlink];
 
 #[derive(Debug)]
 pub(super) enum Phase {
@@ -50,7 +51,7 @@ pub(super) enum What {
     Change(Box<Queued>),
     /// It takes or releases holds.
     Holds,
-    Reserves(Kind),
+    Reserves(NewInodeKind),
 }
 
 /// A change whose result was predicted.
@@ -73,7 +74,7 @@ pub(super) struct Queued {
     /// The empty version that its contents replace.
     pub placeholder: Option<InodeId>,
     pub bytes: usize,
-    pub step: Step,
+    pub step: ReplayStep,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -139,8 +140,8 @@ pub(super) struct Holder {
     pub lease: Option<(u64, Tenure)>,
     /// The version of the last recalls.
     pub seen: u64,
-    pub running: BTreeSet<Task>,
-    pub known: Known,
+    pub running: BTreeSet<HolderJobKind>,
+    pub known: NameCache,
     pub burials: Destinations,
     pub queue: VecDeque<Item>,
     pub bytes: usize,
@@ -175,7 +176,7 @@ impl Holder {
             lease: None,
             seen: 0,
             running: BTreeSet::new(),
-            known: Known::default(),
+            known: NameCache::default(),
             burials: Destinations::default(),
             queue: VecDeque::new(),
             bytes: 0,
@@ -205,7 +206,10 @@ impl Holder {
     }
 
     pub fn is_taking(&self, directory: InodeId) -> bool {
-        self.known.directories.get(&directory).is_some_and(|directory| directory.listed == Listed::Nothing)
+        self.known
+            .directories
+            .get(&directory)
+            .is_some_and(|directory| directory.listed == ListingProgress::Nothing)
     }
 
     pub fn has_changes(&self) -> bool {
@@ -385,9 +389,9 @@ impl Holder {
             let left: u64 = ids.ranges.iter().map(|range| range.end - range.start).sum();
             if left < u64::from(RESERVED_MAX / 2) && !std::mem::replace(&mut ids.is_asking, true) {
                 let of_type = match kind {
-                    Kind::Inline | Kind::WithBlocks => InodeType::File,
-                    Kind::Directory => InodeType::Directory,
-                    Kind::Symlink => InodeType::Symlink,
+                    NewInodeKind::Inline | NewInodeKind::WithBlocks => InodeType::File,
+                    NewInodeKind::Directory => InodeType::Directory,
+                    NewInodeKind::Symlink => InodeType::Symlink,
                 };
                 let op = pb::ReserveInodes {
                     lease: 0,
@@ -413,7 +417,7 @@ impl Holder {
         }
         let op = Op::TakeHold(pb::TakeHold { lease: 0, directory: directory.0 });
         let sequence = self.control(op, What::Holds, now, shared);
-        self.known.directories.insert(directory, Directory::new(Listed::Nothing, sequence));
+        self.known.directories.insert(directory, CachedDirectory::new(ListingProgress::Nothing, sequence));
         for name in shared.passing_in(directory) {
             self.known.forget(&(directory, name.clone()), sequence);
         }
@@ -437,7 +441,7 @@ impl Holder {
     pub fn retire(&mut self) {
         if matches!(self.phase, Phase::Holding) {
             self.phase = Phase::Ending;
-            self.known = Known::default();
+            self.known = NameCache::default();
             self.hurry(Sequence(u64::MAX));
         }
     }
@@ -460,18 +464,18 @@ impl Holder {
     }
 
     /// Prepares for a write that is not queued, and returns the last change that it must wait for.
-    pub fn make_way(&mut self, scope: &Scope, now: Duration, shared: &mut SharedState) -> Sequence {
+    pub fn make_way(&mut self, scope: &WriteScope, now: Duration, shared: &mut SharedState) -> Sequence {
         match scope {
-            Scope::Nothing => return Sequence::default(),
-            Scope::Beside(directory) if self.has(*directory) => {
+            WriteScope::Nothing => return Sequence::default(),
+            WriteScope::Beside(directory) if self.has(*directory) => {
                 return self
                     .known
                     .inodes
                     .get(directory)
                     .map_or(self.floor, |known| known.made.max(self.floor));
             }
-            Scope::Rules(directory) if self.has(*directory) => self.release(*directory, now, shared),
-            Scope::Unknown => self.retire(),
+            WriteScope::Rules(directory) if self.has(*directory) => self.release(*directory, now, shared),
+            WriteScope::Unknown => self.retire(),
             _ => {}
         }
         self.last_change

@@ -11,13 +11,13 @@ use eggs_proto::pb::{shard_reply, shard_request};
 use eggs_proto::{InodeId, ServiceError, ShardError, ShardId, Time, pb};
 
 use super::holder::{Caller, Holder, Item, Phase, What};
-use super::name_cache::{FILES_KNOWN_FOR, Listed};
+use super::name_cache::{FILES_KNOWN_FOR, ListingProgress};
 use super::{LIFETIME, Sequence, SharedState};
 use crate::lease::Tenure;
 
 /// How long a change that no request is waiting for stays queued, so that it can be batched with later
 /// changes.
-const GATHERS_FOR: Duration = Duration::from_millis(20);
+const BATCH_DELAY: Duration = Duration::from_millis(20);
 /// The holder ends its lease after this long without a change or a read served from memory.
 const IDLE_FOR: Duration = Duration::from_secs(2);
 /// Reads keep the lease alive for at most this long after the last change, because every renewal is written
@@ -37,7 +37,7 @@ const AWAIT_MS: u32 = 4000;
 
 /// The kind of a job. A holder runs at most one job of each kind at a time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Task {
+pub(super) enum HolderJobKind {
     Lease,
     Recalls,
     Page,
@@ -47,7 +47,7 @@ pub(super) enum Task {
 
 /// The purpose of a job, with the context that is needed to handle its result.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Purpose {
+pub(super) enum JobPurpose {
     /// Takes or renews the lease. Holds the time at which the request was sent.
     Lease(Duration),
     End,
@@ -67,14 +67,14 @@ pub(super) enum Purpose {
     Burial(ShardId),
 }
 
-impl Purpose {
-    fn task(&self) -> Task {
+impl JobPurpose {
+    fn task(&self) -> HolderJobKind {
         match self {
-            Purpose::Lease(_) | Purpose::End => Task::Lease,
-            Purpose::Recalls => Task::Recalls,
-            Purpose::Page(..) => Task::Page,
-            Purpose::Store { .. } => Task::Store,
-            Purpose::Batch(_) | Purpose::Late | Purpose::Burial(_) => Task::Queue,
+            JobPurpose::Lease(_) | JobPurpose::End => HolderJobKind::Lease,
+            JobPurpose::Recalls => HolderJobKind::Recalls,
+            JobPurpose::Page(..) => HolderJobKind::Page,
+            JobPurpose::Store { .. } => HolderJobKind::Store,
+            JobPurpose::Batch(_) | JobPurpose::Late | JobPurpose::Burial(_) => HolderJobKind::Queue,
         }
     }
 }
@@ -86,7 +86,7 @@ pub struct JobId {
     pub shard: ShardId,
     pub(super) holder_shard: ShardId,
     holder: Sequence,
-    purpose: Purpose,
+    purpose: JobPurpose,
 }
 
 #[derive(Debug)]
@@ -172,28 +172,38 @@ impl Holder {
     pub fn jobs(&mut self, name: &str, now: Duration, shared: &SharedState) -> Vec<Job> {
         self.tidy(shared.covers_files, now);
         let mut jobs = Vec::new();
-        for task in [Task::Lease, Task::Store, Task::Queue, Task::Recalls, Task::Page] {
+        for task in [
+            HolderJobKind::Lease,
+            HolderJobKind::Store,
+            HolderJobKind::Queue,
+            HolderJobKind::Recalls,
+            HolderJobKind::Page,
+        ] {
             let job = match (task, self.lease) {
                 _ if self.running.contains(&task) => None,
-                (Task::Lease, _) => self.keep_lease(name, now),
-                (Task::Store, Some(_)) if matches!(self.phase, Phase::Late(_)) => self.store_late(shared),
-                (Task::Store, Some((lease, _))) => self.store(lease, now),
-                (Task::Queue, Some(_)) if matches!(self.phase, Phase::Late(_)) => self.next_late(shared),
-                (Task::Queue, Some((lease, _))) => self.batch(lease, now),
-                (Task::Recalls, Some((lease, _))) if matches!(self.phase, Phase::Holding) => {
+                (HolderJobKind::Lease, _) => self.keep_lease(name, now),
+                (HolderJobKind::Store, Some(_)) if matches!(self.phase, Phase::Late(_)) => {
+                    self.store_late(shared)
+                }
+                (HolderJobKind::Store, Some((lease, _))) => self.store(lease, now),
+                (HolderJobKind::Queue, Some(_)) if matches!(self.phase, Phase::Late(_)) => {
+                    self.next_late(shared)
+                }
+                (HolderJobKind::Queue, Some((lease, _))) => self.batch(lease, now),
+                (HolderJobKind::Recalls, Some((lease, _))) if matches!(self.phase, Phase::Holding) => {
                     let op =
                         pb::AwaitChange { lease, seen: self.seen, wait_ms: AWAIT_MS, ..Default::default() };
-                    Some((Purpose::Recalls, Work::Read(shard_request::Op::AwaitChange(op))))
+                    Some((JobPurpose::Recalls, Work::Read(shard_request::Op::AwaitChange(op))))
                 }
-                (Task::Page, _) => self.page(),
+                (HolderJobKind::Page, _) => self.page(),
                 _ => None,
             };
             if let Some((purpose, work)) = job {
                 self.running.insert(task);
-                if let Purpose::Batch(count) = purpose {
+                if let JobPurpose::Batch(count) = purpose {
                     self.sent = self.queue.iter().take(count).next_back().map_or(self.sent, |it| it.sequence);
                 }
-                let shard = if let Purpose::Burial(shard) = purpose { shard } else { self.shard };
+                let shard = if let JobPurpose::Burial(shard) = purpose { shard } else { self.shard };
                 let id = JobId { shard, holder_shard: self.shard, holder: self.began, purpose };
                 jobs.push(Job { id, work });
             }
@@ -205,18 +215,24 @@ impl Holder {
     /// the past.
     pub fn due_at(&self) -> Option<Duration> {
         let is_free = |task| !self.running.contains(&task);
-        let Some((_, tenure)) = self.lease else { return is_free(Task::Lease).then_some(Duration::ZERO) };
+        let Some((_, tenure)) = self.lease else {
+            return is_free(HolderJobKind::Lease).then_some(Duration::ZERO);
+        };
         let send_at =
-            |item: &Item| if self.is_urgent() { Duration::ZERO } else { item.queued_at + GATHERS_FOR };
+            |item: &Item| if self.is_urgent() { Duration::ZERO } else { item.queued_at + BATCH_DELAY };
         let is_holding = matches!(self.phase, Phase::Holding);
         let ends = !is_holding && self.queue.is_empty();
         let renew_at = if ends { Duration::ZERO } else { tenure.renew_at() };
         let times = [
-            self.queue.front().filter(|item| is_free(Task::Queue) && !is_unstored(item)).map(send_at),
-            is_free(Task::Store).then(|| self.to_store().next().map(send_at)).flatten(),
-            (is_free(Task::Lease) && (ends || !matches!(self.phase, Phase::Late(_)))).then_some(renew_at),
+            self.queue
+                .front()
+                .filter(|item| is_free(HolderJobKind::Queue) && !is_unstored(item))
+                .map(send_at),
+            is_free(HolderJobKind::Store).then(|| self.to_store().next().map(send_at)).flatten(),
+            (is_free(HolderJobKind::Lease) && (ends || !matches!(self.phase, Phase::Late(_))))
+                .then_some(renew_at),
             is_holding.then_some(self.pruned_at + FILES_KNOWN_FOR / 2),
-            (is_free(Task::Page) && !self.known.wanted_pages.is_empty()).then_some(Duration::ZERO),
+            (is_free(HolderJobKind::Page) && !self.known.wanted_pages.is_empty()).then_some(Duration::ZERO),
         ];
         times.into_iter().flatten().min()
     }
@@ -226,7 +242,7 @@ impl Holder {
     }
 
     fn is_due(&self, item: &Item, now: Duration) -> bool {
-        self.is_urgent() || now >= item.queued_at + GATHERS_FOR
+        self.is_urgent() || now >= item.queued_at + BATCH_DELAY
     }
 
     fn tidy(&mut self, covers_files: bool, now: Duration) {
@@ -241,36 +257,36 @@ impl Holder {
         }
     }
 
-    fn keep_lease(&self, name: &str, now: Duration) -> Option<(Purpose, Work)> {
+    fn keep_lease(&self, name: &str, now: Duration) -> Option<(JobPurpose, Work)> {
         let (purpose, op) = match (self.lease, &self.phase) {
             (None, _) => {
                 let lifetime_ms = LIFETIME.as_millis() as u32;
                 let holder = name.to_owned();
                 (
-                    Purpose::Lease(now),
+                    JobPurpose::Lease(now),
                     Op::TakeLease(pb::TakeLease { lifetime_ms, holder, lingers: false, token: self.token }),
                 )
             }
             (Some((lease, _)), Phase::Ending | Phase::Late(_)) if self.queue.is_empty() => {
-                (Purpose::End, Op::EndLease(pb::EndLease { lease }))
+                (JobPurpose::End, Op::EndLease(pb::EndLease { lease }))
             }
             (Some((lease, tenure)), Phase::Holding | Phase::Ending) if now >= tenure.renew_at() => {
-                (Purpose::Lease(now), Op::RenewLease(pb::RenewLease { lease }))
+                (JobPurpose::Lease(now), Op::RenewLease(pb::RenewLease { lease }))
             }
             _ => return None,
         };
         Some((purpose, self.write(vec![op], None, Patience::Short)))
     }
 
-    fn page(&mut self) -> Option<(Purpose, Work)> {
+    fn page(&mut self) -> Option<(JobPurpose, Work)> {
         let inode = self.known.wanted_pages.pop_first()?;
         let directory = self.known.directories.get(&inode)?;
-        let Listed::Until(after_name) = &directory.listed else { return None };
+        let ListingProgress::Until(after_name) = &directory.listed else { return None };
         let after_name = after_name.clone();
         let token = self.token;
         let list =
             pb::List { directory: inode.0, after_name, limit: PAGE_ENTRIES, token, ..Default::default() };
-        Some((Purpose::Page(inode, directory.since), Work::Read(shard_request::Op::List(list))))
+        Some((JobPurpose::Page(inode, directory.since), Work::Read(shard_request::Op::List(list))))
     }
 
     /// Returns the queued items whose contents still need blocks. Without the lease, only the first item is
@@ -281,7 +297,7 @@ impl Holder {
     }
 
     /// Returns a job that writes blocks for the next run of queued files that share the same policies.
-    fn store(&self, lease: u64, now: Duration) -> Option<(Purpose, Work)> {
+    fn store(&self, lease: u64, now: Duration) -> Option<(JobPurpose, Work)> {
         let mut unstored = self.to_store().peekable();
         let policies = unstored.peek().filter(|first| self.is_due(first, now))?.change()?.unstored.clone()?;
         let mut sequences = Vec::new();
@@ -301,10 +317,10 @@ impl Holder {
         }
         let queue = Some(pb::Queue { ops });
         let unstored = Unstored { files, policies, token: self.token, queue, waits_for_space: false };
-        Some((Purpose::Store { sequences, is_late: false }, Work::Store(unstored)))
+        Some((JobPurpose::Store { sequences, is_late: false }, Work::Store(unstored)))
     }
 
-    fn batch(&self, lease: u64, now: Duration) -> Option<(Purpose, Work)> {
+    fn batch(&self, lease: u64, now: Duration) -> Option<(JobPurpose, Work)> {
         self.queue.front().filter(|first| !is_unstored(first) && self.is_due(first, now))?;
         let mut ops = Vec::new();
         let mut queued = Vec::new();
@@ -313,7 +329,7 @@ impl Holder {
         // Hold back a recent hard link at the end of the queue, because an unlink may still turn it into a
         // move.
         let link =
-            self.unseen_link().filter(|link| self.queue.len() > 1 && now < link.queued_at + GATHERS_FOR);
+            self.unseen_link().filter(|link| self.queue.len() > 1 && now < link.queued_at + BATCH_DELAY);
         let count = BATCH_OPS.min(self.queue.len() - usize::from(link.is_some()));
         for item in self.queue.iter().take(count).take_while(|item| !is_unstored(item)) {
             holds += usize::from(matches!(item.op, Op::TakeHold(_)));
@@ -339,7 +355,7 @@ impl Holder {
                 patience = Patience::Endless;
             }
         }
-        Some((Purpose::Batch(ops.len()), self.write(ops, Some(pb::Queue { ops: queued }), patience)))
+        Some((JobPurpose::Batch(ops.len()), self.write(ops, Some(pb::Queue { ops: queued }), patience)))
     }
 
     pub fn done(&mut self, id: JobId, done: Done, now: Duration, shared: &mut SharedState) {
@@ -348,27 +364,27 @@ impl Holder {
         }
         self.running.remove(&id.purpose.task());
         match (id.purpose, done) {
-            (Purpose::End, _) => self.phase = Phase::Over,
-            (Purpose::Lease(sent), done) => self.on_lease_reply(sent, &done, now, shared),
-            (Purpose::Recalls, Done::Read(reply)) => self.on_recalls_reply(*reply, now, shared),
-            (Purpose::Page(inode, since), Done::Read(reply)) => {
+            (JobPurpose::End, _) => self.phase = Phase::Over,
+            (JobPurpose::Lease(sent), done) => self.on_lease_reply(sent, &done, now, shared),
+            (JobPurpose::Recalls, Done::Read(reply)) => self.on_recalls_reply(*reply, now, shared),
+            (JobPurpose::Page(inode, since), Done::Read(reply)) => {
                 let directory =
                     self.known.directories.get_mut(&inode).filter(|directory| directory.since == since);
                 if let (Some(directory), shard_reply::Result::List(page)) = (directory, *reply) {
                     directory.add_page(&page.entries, page.more);
                 }
             }
-            (Purpose::Page(..), _) => {}
-            (Purpose::Store { sequences, is_late }, Done::Stored(stored)) => {
+            (JobPurpose::Page(..), _) => {}
+            (JobPurpose::Store { sequences, is_late }, Done::Stored(stored)) => {
                 self.on_store_reply((&sequences, is_late), stored, now, shared);
             }
-            (Purpose::Batch(count), Done::Written(results)) if results.len() == count => {
+            (JobPurpose::Batch(count), Done::Written(results)) if results.len() == count => {
                 self.on_queue_reply(results, now, shared);
             }
-            (Purpose::Late | Purpose::Burial(_), done) => self.on_replay_reply(done, shared),
+            (JobPurpose::Late | JobPurpose::Burial(_), done) => self.on_replay_reply(done, shared),
             // If this holder cannot receive recalls, other clients would wait forever.
-            (Purpose::Recalls, _) => self.retire(),
-            (Purpose::Store { .. } | Purpose::Batch(_), _) => self.go_late(),
+            (JobPurpose::Recalls, _) => self.retire(),
+            (JobPurpose::Store { .. } | JobPurpose::Batch(_), _) => self.go_late(),
         }
         self.skip_late(now, shared);
     }
@@ -487,7 +503,7 @@ impl Holder {
         if let Some(parent) = reply.attributes.as_ref().and_then(|it| it.parent) {
             self.burials.learn_parent(inode, InodeId(parent));
         }
-        directory.listed = Listed::Until(Bytes::new());
+        directory.listed = ListingProgress::Until(Bytes::new());
         directory.add_page(&reply.entries, reply.more);
         directory.areas = reply.attributes.as_ref().map(|it| it.areas.clone()).unwrap_or_default();
         directory.policies = reply.attributes.as_ref().and_then(|it| it.policies.clone()).unwrap_or_default();

@@ -31,7 +31,7 @@ const FILES_MAX: usize = 1 << 15;
 const RECENT_MAX: usize = 64;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Name {
+pub(super) enum CachedName {
     Present {
         target: InodeId,
         created_at: u64,
@@ -42,24 +42,24 @@ pub(super) enum Name {
     Unknown,
 }
 
-impl Name {
-    fn of(entry: &pb::Entry) -> Name {
+impl CachedName {
+    fn of(entry: &pb::Entry) -> CachedName {
         // Treat entries with version state as unknown. Only the shard knows whether an object lock forbids a
         // change, and replies served from memory carry no version state.
         match entry.locked_by {
-            0 if entry.version.is_none() => Name::Present {
+            0 if entry.version.is_none() => CachedName::Present {
                 target: InodeId(entry.target),
                 created_at: entry.created_at,
                 is_placeholder: Some(entry.placeholder),
             },
-            _ => Name::Unknown,
+            _ => CachedName::Unknown,
         }
     }
 
     /// Returns the inode that the name points to, unless it is a hard link.
     pub fn plain(self) -> Option<InodeId> {
         match self {
-            Name::Present { target, .. } if !target.is_link() => Some(target),
+            CachedName::Present { target, .. } if !target.is_link() => Some(target),
             _ => None,
         }
     }
@@ -68,7 +68,7 @@ impl Name {
 /// How much of a directory has been listed. Within the listed range, a name without a cache entry does not
 /// exist.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Listed {
+pub(super) enum ListingProgress {
     /// The hold has not been granted yet.
     Nothing,
     Until(Bytes),
@@ -76,10 +76,10 @@ pub(super) enum Listed {
 }
 
 #[derive(Debug)]
-pub(super) struct Directory {
+pub(super) struct CachedDirectory {
     /// The cached names, each with the sequence of its last change.
-    pub names: BTreeMap<Bytes, (Name, Sequence)>,
-    pub listed: Listed,
+    pub names: BTreeMap<Bytes, (CachedName, Sequence)>,
+    pub listed: ListingProgress,
     /// The sequence at which the hold was requested or, once it is granted, at which it was granted.
     pub since: Sequence,
     pub policies: pb::Policies,
@@ -88,40 +88,42 @@ pub(super) struct Directory {
     misses: u32,
 }
 
-impl Directory {
-    pub fn new(listed: Listed, since: Sequence) -> Directory {
+impl CachedDirectory {
+    pub fn new(listed: ListingProgress, since: Sequence) -> CachedDirectory {
         let policies = pb::Policies::default();
-        Directory { names: BTreeMap::new(), listed, since, policies, areas: Vec::new(), misses: 0 }
+        CachedDirectory { names: BTreeMap::new(), listed, since, policies, areas: Vec::new(), misses: 0 }
     }
 
-    pub fn name(&self, name: &Bytes) -> (Name, Sequence) {
+    pub fn name(&self, name: &Bytes) -> (CachedName, Sequence) {
         let is_listed = match &self.listed {
-            Listed::Nothing => false,
-            Listed::Until(last) => name <= last,
-            Listed::All => true,
+            ListingProgress::Nothing => false,
+            ListingProgress::Until(last) => name <= last,
+            ListingProgress::All => true,
         };
-        let unchanged = (if is_listed { Name::Absent } else { Name::Unknown }, Sequence::default());
+        let unchanged =
+            (if is_listed { CachedName::Absent } else { CachedName::Unknown }, Sequence::default());
         self.names.get(name).copied().unwrap_or(unchanged)
     }
 
     pub fn is_empty(&self) -> bool {
-        self.listed == Listed::All && self.names.values().all(|(name, _)| *name == Name::Absent)
+        self.listed == ListingProgress::All
+            && self.names.values().all(|(name, _)| *name == CachedName::Absent)
     }
 
     pub fn add_page(&mut self, entries: &[pb::Entry], more: bool) {
         for entry in entries {
-            self.names.entry(entry.name.clone()).or_insert((Name::of(entry), Sequence::default()));
+            self.names.entry(entry.name.clone()).or_insert((CachedName::of(entry), Sequence::default()));
         }
         match entries.last() {
-            _ if !more => self.listed = Listed::All,
-            Some(last) => self.listed = Listed::Until(last.name.clone()),
+            _ if !more => self.listed = ListingProgress::All,
+            Some(last) => self.listed = ListingProgress::Until(last.name.clone()),
             None => {}
         }
     }
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Inode {
+pub(super) struct CachedInode {
     pub attributes: Option<pb::Attributes>,
     /// Sequence of the queued change that created the inode. `changed` is the sequence of its last change.
     pub made: Sequence,
@@ -132,9 +134,9 @@ pub(super) struct Inode {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Known {
-    pub directories: BTreeMap<InodeId, Directory>,
-    pub inodes: BTreeMap<InodeId, Inode>,
+pub(super) struct NameCache {
+    pub directories: BTreeMap<InodeId, CachedDirectory>,
+    pub inodes: BTreeMap<InodeId, CachedInode>,
     pub wanted_pages: BTreeSet<InodeId>,
     /// Contents of the most recently written inline files.
     pub recent: VecDeque<(InodeId, Bytes)>,
@@ -143,12 +145,12 @@ pub(super) struct Known {
     unrecorded: Sequence,
 }
 
-impl Known {
+impl NameCache {
     /// Looks up `name` in the cache of directory `inode`. An invalid name is always unknown.
-    pub fn name(&mut self, inode: u64, name: &Bytes) -> Name {
-        let Some(directory) = self.directories.get_mut(&InodeId(inode)) else { return Name::Unknown };
-        let found = if names::validate(name).is_ok() { directory.name(name).0 } else { Name::Unknown };
-        if found == Name::Unknown && matches!(directory.listed, Listed::Until(_)) {
+    pub fn name(&mut self, inode: u64, name: &Bytes) -> CachedName {
+        let Some(directory) = self.directories.get_mut(&InodeId(inode)) else { return CachedName::Unknown };
+        let found = if names::validate(name).is_ok() { directory.name(name).0 } else { CachedName::Unknown };
+        if found == CachedName::Unknown && matches!(directory.listed, ListingProgress::Until(_)) {
             let is_due = directory.misses.is_multiple_of(MISSES_FOR_A_PAGE);
             self.wanted_pages
                 .extend((is_due && directory.names.len() < LISTED_MAX).then_some(InodeId(inode)));
@@ -185,7 +187,7 @@ impl Known {
             (Op::List(pb::List { directory, at: 0, dead: false, .. }), Reply::List(reply)) => {
                 for entry in &mut reply.entries {
                     let place = (InodeId(*directory), entry.name.clone());
-                    self.learn_entry(place, Name::of(entry), entry.attributes.as_ref(), asked, shared);
+                    self.learn_entry(place, CachedName::of(entry), entry.attributes.as_ref(), asked, shared);
                     self.merge(&mut entry.attributes, asked, shared);
                 }
             }
@@ -205,8 +207,8 @@ impl Known {
 
     fn learn_name(&mut self, place: Place, reply: &pb::WalkReply, asked: Sequence, shared: &SharedState) {
         let found = match &reply.stopped {
-            Some(error) if error.code == ShardError::NotFound.code() => Name::Absent,
-            None if reply.consumed == 1 && reply.version.is_none() => Name::Present {
+            Some(error) if error.code == ShardError::NotFound.code() => CachedName::Absent,
+            None if reply.consumed == 1 && reply.version.is_none() => CachedName::Present {
                 target: InodeId(reply.inode),
                 created_at: reply.created_at,
                 is_placeholder: None,
@@ -221,21 +223,21 @@ impl Known {
     fn learn_entry(
         &mut self,
         place: Place,
-        found: Name,
+        found: CachedName,
         attributes: Option<&pb::Attributes>,
         asked: Sequence,
         shared: &SharedState,
     ) {
         let Some(directory) = self.directories.get_mut(&place.0) else { return };
         let (known, changed) = directory.name(&place.1);
-        let is_current = directory.listed != Listed::Nothing && directory.since.max(changed) < asked;
-        let has_room = directory.names.len() < LISTED_MAX || directory.names.contains_key(&place.1);
-        if !is_current || !has_room || shared.passing.contains_key(&place) {
+        let is_current = directory.listed != ListingProgress::Nothing && directory.since.max(changed) < asked;
+        let has_capacity = directory.names.len() < LISTED_MAX || directory.names.contains_key(&place.1);
+        if !is_current || !has_capacity || shared.passing.contains_key(&place) {
             return;
         }
         let is_same = known.plain().is_some() && known.plain() == found.plain();
-        let knows_less = is_same && matches!(known, Name::Present { is_placeholder: None, .. });
-        if known == Name::Unknown || knows_less {
+        let knows_less = is_same && matches!(known, CachedName::Present { is_placeholder: None, .. });
+        if known == CachedName::Unknown || knows_less {
             // The reply to an earlier read may still arrive, so keep the sequence of the name's last change.
             directory.names.insert(place.1, (found, changed));
         } else if !is_same {
@@ -265,7 +267,8 @@ impl Known {
     pub fn merge(&mut self, found: &mut Option<pb::Attributes>, asked: Sequence, shared: &SharedState) {
         let Some(found) = found else { return };
         let inode = InodeId(found.inode);
-        let Some(directory) = self.directories.get(&inode).filter(|it| it.listed != Listed::Nothing) else {
+        let Some(directory) = self.directories.get(&inode).filter(|it| it.listed != ListingProgress::Nothing)
+        else {
             if let Some(attributes) = self.attributes(inode) {
                 // The janitor and readers change these fields without recalling the hold.
                 let pb::Attributes { held_until, in_use_until, written_until, own_size, .. } = *found;
@@ -294,9 +297,9 @@ impl Known {
     /// Invalidates a name, because a write that bypasses the queue may change it.
     pub fn forget(&mut self, (inode, name): &Place, sequence: Sequence) {
         let directory = self.directories.get_mut(inode).filter(|_| !name.is_empty());
-        let before =
-            directory.and_then(|directory| directory.names.insert(name.clone(), (Name::Unknown, sequence)));
-        if let Some((Name::Present { target, .. }, _)) = before {
+        let before = directory
+            .and_then(|directory| directory.names.insert(name.clone(), (CachedName::Unknown, sequence)));
+        if let Some((CachedName::Present { target, .. }, _)) = before {
             self.forget_attributes(target, sequence);
         }
         self.forget_attributes(*inode, sequence);
@@ -317,7 +320,7 @@ impl Known {
         let names =
             self.directories.remove(&inode).into_iter().flat_map(|directory| directory.names.into_values());
         for (name, _) in names {
-            if let Name::Present { target, .. } = name
+            if let CachedName::Present { target, .. } = name
                 && !target.is_directory()
             {
                 let known = self.inodes.remove(&target);
@@ -356,12 +359,12 @@ mod tests {
     /// Otherwise a queued move of the locked name would be acknowledged immediately and rejected by the shard
     /// later.
     #[test]
-    fn a_holder_does_not_know_a_name_with_an_object_lock() {
+    fn names_with_object_locks_are_not_cached() {
         let plain = pb::Entry { name: "plain".into(), target: 7, ..Default::default() };
         let version = Some(pb::VersionState { has_legal_hold: true, ..Default::default() });
         let entries = [pb::Entry { name: "locked".into(), version, ..plain.clone() }, plain];
-        let mut directory = Directory::new(Listed::Nothing, Sequence::default());
+        let mut directory = CachedDirectory::new(ListingProgress::Nothing, Sequence::default());
         directory.add_page(&entries, false);
-        assert_eq!(entries.map(|entry| directory.name(&entry.name).0 == Name::Unknown), [true, false]);
+        assert_eq!(entries.map(|entry| directory.name(&entry.name).0 == CachedName::Unknown), [true, false]);
     }
 }

@@ -12,14 +12,14 @@ use eggs_proto::pb::write_result::Result as Written;
 use eggs_proto::{InodeId, acl, pb, xattrs};
 
 use super::Sequence;
-use super::name_cache::{Directory, Inode, Known, Listed, Name};
+use super::name_cache::{CachedDirectory, CachedInode, CachedName, ListingProgress, NameCache};
 use crate::crc::{self, Crc};
 
 const PERMISSIONS: u32 = 0o7777;
 
 /// The kind of a new inode. Each kind has its own reserved ids, because ids must be used in increasing order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum NewInodeKind {
     Inline,
     /// A file with blocks, which uses its id before it gets its name.
     WithBlocks,
@@ -29,14 +29,14 @@ pub(super) enum Kind {
 
 /// Context for predicting one change.
 pub(super) struct Predictor<'a> {
-    pub known: &'a mut Known,
+    pub known: &'a mut NameCache,
     pub sequence: Sequence,
     /// Time of the change on the cluster's clock.
     pub at: u64,
     pub now: Duration,
     pub has_blocks: bool,
     pub placing: pb::Placing,
-    pub new_inode: &'a mut dyn FnMut(Kind) -> Option<InodeId>,
+    pub new_inode: &'a mut dyn FnMut(NewInodeKind) -> Option<InodeId>,
 }
 
 pub(super) struct Prediction {
@@ -81,7 +81,7 @@ impl NewFile<'_> {
 
 /// The attributes that a file inherits from the version that it replaces.
 #[derive(Clone, Copy)]
-struct Line {
+struct InheritedAttributes {
     replaced: InodeId,
     born_at: u64,
     grows_from: u64,
@@ -119,22 +119,22 @@ impl Predictor<'_> {
         let is_plain =
             op.pieces.is_none() && op.not_after == 0 && op.new_version.is_none() && op.special_file == 0;
         let (kind, fits) = if op.symlink {
-            (Kind::Symlink, (1..PATH_BYTES_MAX).contains(&op.bytes.len()) && !op.bytes.contains(&0))
+            (NewInodeKind::Symlink, (1..PATH_BYTES_MAX).contains(&op.bytes.len()) && !op.bytes.contains(&0))
         } else if self.has_blocks {
-            (Kind::WithBlocks, true)
+            (NewInodeKind::WithBlocks, true)
         } else {
-            (Kind::Inline, op.bytes.len() <= INLINE_BYTES_MAX as usize)
+            (NewInodeKind::Inline, op.bytes.len() <= INLINE_BYTES_MAX as usize)
         };
         if !is_plain || !fits {
             return None;
         }
         let given = op.attributes.unwrap_or_default();
         let mut file = NewFile::of(op);
-        let line = self.line(&file)?;
+        let inherited_attributes = self.inherited_attributes(&file)?;
         let inode = (self.new_inode)(kind)?;
         file.crc = crc32fast::hash(&op.bytes);
-        let prediction = self.publish(inode, &file, line);
-        if kind == Kind::Inline && !op.bytes.is_empty() {
+        let prediction = self.publish(inode, &file, inherited_attributes);
+        if kind == NewInodeKind::Inline && !op.bytes.is_empty() {
             self.known.keep_contents(inode, &op.bytes);
         }
         // Fix the mtime in the operation, so that a late replay keeps the mtime that programs have already
@@ -150,8 +150,8 @@ impl Predictor<'_> {
         let sum = crc::join(pieces.pieces.iter().map(|piece| Crc::new(piece.crc, piece.size)));
         let file = NewFile { size: sum.length, crc: sum.value, ..NewFile::of(op) };
         let has_times = file.given.mtime.is_some() && file.more.atime.is_some();
-        let line = self.line(&file)?.filter(|_| has_times)?;
-        let attributes = self.file_attributes(InodeId::NULL, &file, Some(line));
+        let inherited_attributes = self.inherited_attributes(&file)?.filter(|_| has_times)?;
+        let attributes = self.file_attributes(InodeId::NULL, &file, Some(inherited_attributes));
         Some(pb::Attributes { own_size: Some(op.bytes.len() as u64), ..attributes })
     }
 
@@ -176,18 +176,18 @@ impl Predictor<'_> {
             crc: op.crc,
             is_placeholder: false,
         };
-        let line = self.line(&file)?;
-        Some(self.publish(InodeId(op.file), &file, line))
+        let inherited_attributes = self.inherited_attributes(&file)?;
+        Some(self.publish(InodeId(op.file), &file, inherited_attributes))
     }
 
     /// Returns what `file` inherits from the version that it replaces, or `Some(None)` if it is a new file.
     /// Returns `None` if it is neither new nor the next version of a cached file.
-    fn line(&mut self, file: &NewFile<'_>) -> Option<Option<Line>> {
+    fn inherited_attributes(&mut self, file: &NewFile<'_>) -> Option<Option<InheritedAttributes>> {
         let name = self.known.name(file.directory, file.name);
         if !has_only_short_acls(&file.more.xattrs) {
             return None;
         }
-        if name == Name::Absent {
+        if name == CachedName::Absent {
             return (file.expected == 0 && file.more.identity == 0).then_some(None);
         }
         if file.replace == pb::Replace::Refuse || file.more.inheritance() == pb::Inheritance::Permissions {
@@ -204,33 +204,52 @@ impl Predictor<'_> {
             return None;
         }
         let grows_from = if grows { or_else(old.grows_from, old.inode) } else { 0 };
-        Some(Some(Line { replaced, born_at: or_else(old.born_at, old.created_at), grows_from }))
+        Some(Some(InheritedAttributes {
+            replaced,
+            born_at: or_else(old.born_at, old.created_at),
+            grows_from,
+        }))
     }
 
-    fn file_attributes(&self, inode: InodeId, file: &NewFile<'_>, line: Option<Line>) -> pb::Attributes {
+    fn file_attributes(
+        &self,
+        inode: InodeId,
+        file: &NewFile<'_>,
+        inherited_attributes: Option<InheritedAttributes>,
+    ) -> pb::Attributes {
         pb::Attributes {
             size: file.size,
             crc: Some(file.crc),
-            identity: if line.is_some() { file.more.identity } else { inode.0 },
-            born_at: file.more.born_at.or(line.map(|line| line.born_at)).unwrap_or(self.at),
-            grows_from: line.map_or(0, |line| line.grows_from),
+            identity: if inherited_attributes.is_some() { file.more.identity } else { inode.0 },
+            born_at: file
+                .more
+                .born_at
+                .or(inherited_attributes.map(|inherited_attributes| inherited_attributes.born_at))
+                .unwrap_or(self.at),
+            grows_from: inherited_attributes
+                .map_or(0, |inherited_attributes| inherited_attributes.grows_from),
             areas: self.known.areas(file.directory),
             ..self.new_attributes(inode, file.given, &file.more)
         }
     }
 
-    fn publish(&mut self, inode: InodeId, file: &NewFile<'_>, line: Option<Line>) -> Prediction {
-        self.make(self.file_attributes(inode, file, line));
+    fn publish(
+        &mut self,
+        inode: InodeId,
+        file: &NewFile<'_>,
+        inherited_attributes: Option<InheritedAttributes>,
+    ) -> Prediction {
+        self.make(self.file_attributes(inode, file, inherited_attributes));
         // In these cases, whether the result is a placeholder depends on the shard's level and on the
         // replaced file.
-        let is_unsure = file.more.scratch || (file.is_placeholder && line.is_some());
+        let is_unsure = file.more.scratch || (file.is_placeholder && inherited_attributes.is_some());
         let is_placeholder = (!is_unsure).then_some(file.is_placeholder);
         self.set(
             file.directory,
             file.name,
-            Name::Present { target: inode, created_at: self.at, is_placeholder },
+            CachedName::Present { target: inode, created_at: self.at, is_placeholder },
         );
-        let replaced = line.map(|line| line.replaced);
+        let replaced = inherited_attributes.map(|inherited_attributes| inherited_attributes.replaced);
         match replaced {
             // Saving over a file does not change the times of its directory, but a listing must wait for the
             // change.
@@ -249,13 +268,13 @@ impl Predictor<'_> {
         let inode =
             self.known.name(op.directory, &op.name).plain().filter(|it| it.is_file() && it.0 == op.file)?;
         self.known.attributes(inode)?;
-        let is_free = self.known.name(op.new_directory, &op.new_name) == Name::Absent;
+        let is_free = self.known.name(op.new_directory, &op.new_name) == CachedName::Absent;
         let is_near = self.known.areas(op.directory) == self.known.areas(op.new_directory);
         if !is_free || !is_near || op.replace() != pb::Replace::Refuse {
             return None;
         }
-        self.set(op.directory, &op.name, Name::Unknown);
-        self.set(op.new_directory, &op.new_name, Name::Unknown);
+        self.set(op.directory, &op.name, CachedName::Unknown);
+        self.set(op.new_directory, &op.new_name, CachedName::Unknown);
         self.change(InodeId(op.directory));
         self.touch(op.new_directory);
         self.change(inode).attributes = None;
@@ -274,11 +293,11 @@ impl Predictor<'_> {
         let more = op.more.clone().unwrap_or_default();
         if !has_only_short_acls(&more.xattrs)
             || more.scratch
-            || self.known.name(op.parent, name) != Name::Absent
+            || self.known.name(op.parent, name) != CachedName::Absent
         {
             return None;
         }
-        let inode = (self.new_inode)(Kind::Directory)?;
+        let inode = (self.new_inode)(NewInodeKind::Directory)?;
         let attributes = self.new_attributes(inode, op.attributes.unwrap_or_default(), &more);
         self.make(pb::Attributes {
             parent: Some(op.parent),
@@ -286,7 +305,7 @@ impl Predictor<'_> {
             areas: self.known.areas(op.parent),
             ..attributes
         });
-        let mut made = Directory::new(Listed::All, self.sequence);
+        let mut made = CachedDirectory::new(ListingProgress::All, self.sequence);
         made.areas = self.known.areas(op.parent);
         self.known.directories.insert(inode, made);
         self.give(op.parent, name, Some(inode));
@@ -307,7 +326,7 @@ impl Predictor<'_> {
         // The directory's recorded parent differs while it is being moved.
         self.known.attributes(inode).filter(|attributes| attributes.parent == Some(op.parent))?;
         // Not every caller may remove a directory that has policies.
-        let is_plain = |directory: &&Directory| directory.policies == pb::Policies::default();
+        let is_plain = |directory: &&CachedDirectory| directory.policies == pb::Policies::default();
         self.known.directories.get(&inode).filter(is_plain).filter(|directory| directory.is_empty())?;
         self.known.directories.remove(&inode);
         Some(self.remove(op.parent, &op.name, inode))
@@ -332,7 +351,7 @@ impl Predictor<'_> {
         let may_replace =
             pb::Replace::try_from(*replace).ok()? != pb::Replace::Refuse && !inode.is_directory();
         let replaced = match self.known.name(to.0, to.1) {
-            Name::Absent => None,
+            CachedName::Absent => None,
             name => Some(name.plain().filter(|old| may_replace && !old.is_directory() && from != to)?),
         };
         match replaced {
@@ -414,12 +433,13 @@ impl Predictor<'_> {
     }
 
     fn give(&mut self, directory: u64, name: &Bytes, target: Option<InodeId>) {
-        let present = |target| Name::Present { target, created_at: self.at, is_placeholder: Some(false) };
-        let now = target.map_or(Name::Absent, present);
+        let present =
+            |target| CachedName::Present { target, created_at: self.at, is_placeholder: Some(false) };
+        let now = target.map_or(CachedName::Absent, present);
         self.set(directory, name, now);
     }
 
-    fn set(&mut self, directory: u64, name: &Bytes, now: Name) {
+    fn set(&mut self, directory: u64, name: &Bytes, now: CachedName) {
         if let Some(directory) = self.known.directories.get_mut(&InodeId(directory)) {
             directory.names.insert(name.clone(), (now, self.sequence));
         }
@@ -441,7 +461,7 @@ impl Predictor<'_> {
         }
     }
 
-    fn change(&mut self, inode: InodeId) -> &mut Inode {
+    fn change(&mut self, inode: InodeId) -> &mut CachedInode {
         let known = self.known.inodes.entry(inode).or_default();
         known.changed = self.sequence;
         known.changed_at = self.now;

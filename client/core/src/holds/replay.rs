@@ -18,12 +18,12 @@ use eggs_proto::pb::{shard_reply, shard_request};
 use eggs_proto::{InodeId, ServiceError, ShardError, pb};
 
 use super::holder::{Caller, Holder, Item, Phase, Queued};
-use super::jobs::{Done, Patience, Purpose, Task, Unstored, Work, is_busy, is_unstored, refusal};
+use super::jobs::{Done, HolderJobKind, JobPurpose, Patience, Unstored, Work, is_busy, is_unstored, refusal};
 use super::{Failure, Halt, SharedState, burial};
 
 /// The next step in replaying a change.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum Step {
+pub(super) enum ReplayStep {
     /// Look up the old name of a rename first, because renames have no precondition below level 4.
     Verify,
     Apply,
@@ -70,11 +70,11 @@ impl SharedState {
     }
 }
 
-pub(super) fn first_step(op: &Op) -> Step {
-    if matches!(op, Op::Rename(_)) { Step::Verify } else { Step::Apply }
+pub(super) fn first_step(op: &Op) -> ReplayStep {
+    if matches!(op, Op::Rename(_)) { ReplayStep::Verify } else { ReplayStep::Apply }
 }
 
-fn makes(op: &Op) -> bool {
+fn creates_inode(op: &Op) -> bool {
     matches!(op, Op::PutSmall(_) | Op::LinkEden(_) | Op::LocalMkdir(_))
 }
 
@@ -92,7 +92,7 @@ fn is_missing(error: &pb::Error) -> bool {
 
 /// Returns the error for the changes that follow a failed change. It must not look like a conflict, because
 /// callers retry conflicts.
-fn after(error: &pb::Error) -> pb::Error {
+fn follow_up_error(error: &pb::Error) -> pb::Error {
     let code =
         if error.code == ShardError::NoSpace.code() { ShardError::NoSpace } else { ShardError::Internal };
     pb::Error { message: format!("an earlier change was refused: {}", error.message), ..code.bare() }
@@ -138,40 +138,40 @@ impl Holder {
 
     fn reason_to_skip(&self) -> Option<pb::Error> {
         let Phase::Late(late) = &self.phase else { return None };
-        let first = self.queue.front().filter(|_| !self.running.contains(&Task::Queue))?;
+        let first = self.queue.front().filter(|_| !self.running.contains(&HolderJobKind::Queue))?;
         let Some(change) = first.change().filter(|change| change.caller != Caller::Gone) else {
             return Some(ShardError::NotFound.bare());
         };
-        if matches!(change.step, Step::Bury(_) | Step::Remove(_)) {
+        if matches!(change.step, ReplayStep::Bury(_) | ReplayStep::Remove(_)) {
             return None;
         }
-        let is_void = !makes(&first.op) && late.missing.contains(&change.inode);
+        let is_void = !creates_inode(&first.op) && late.missing.contains(&change.inode);
         late.stopped.clone().or_else(|| is_void.then(|| ShardError::NotFound.bare()))
     }
 
     /// Returns the directory that the current step of `item` applies to.
     fn directory_of(&self, item: &Item, shared: &SharedState) -> InodeId {
         let (own, _) = item.place();
-        let is_buried = item.change().is_some_and(|change| matches!(change.step, Step::Bury(_)));
+        let is_buried = item.change().is_some_and(|change| matches!(change.step, ReplayStep::Bury(_)));
         let directory = if is_buried { self.burials.directory_for(own) } else { own };
         InodeId(shared.real(directory.0))
     }
 
     /// Returns a job that writes the blocks of the first queued item.
-    pub(super) fn store_late(&self, shared: &SharedState) -> Option<(Purpose, Work)> {
+    pub(super) fn store_late(&self, shared: &SharedState) -> Option<(JobPurpose, Work)> {
         let Phase::Late(late) = &self.phase else { return None };
         let item = self.queue.front()?;
         let change = item.change()?;
         let policies = change.unstored.clone()?;
         let Op::PutSmall(file) = &item.op else { return None };
         let files = vec![pb::PutSmall { directory: self.directory_of(item, shared).0, ..file.clone() }];
-        let is_last_try = change.step == Step::Apply || policies.span == Some(burial::last_layout());
+        let is_last_try = change.step == ReplayStep::Apply || policies.span == Some(burial::last_layout());
         let waits_for_space = is_last_try && !late.has_lost_contents;
         let unstored = Unstored { files, policies, token: self.token, queue: None, waits_for_space };
-        Some((Purpose::Store { sequences: vec![item.sequence], is_late: true }, Work::Store(unstored)))
+        Some((JobPurpose::Store { sequences: vec![item.sequence], is_late: true }, Work::Store(unstored)))
     }
 
-    pub(super) fn next_late(&self, shared: &SharedState) -> Option<(Purpose, Work)> {
+    pub(super) fn next_late(&self, shared: &SharedState) -> Option<(JobPurpose, Work)> {
         let item = self.queue.front().filter(|item| !is_unstored(item))?;
         let change = item.change()?;
         let mut op = item.op.clone();
@@ -186,20 +186,20 @@ impl Holder {
             Work::Read(shard_request::Op::Walk(pb::Walk { start, components, token, ..Default::default() }))
         };
         let work = match (&change.step, op) {
-            (Step::Verify, Op::Rename(op)) => look_up(op.old_name),
-            (Step::Find(_), _) => look_up(name),
-            (Step::Bury(_), op) => {
+            (ReplayStep::Verify, Op::Rename(op)) => look_up(op.old_name),
+            (ReplayStep::Find(_), _) => look_up(name),
+            (ReplayStep::Bury(_), op) => {
                 let ops = burial::operations(op, change.inode, directory)?;
-                return Some((Purpose::Burial(directory.shard()), self.write(ops, None, patience)));
+                return Some((JobPurpose::Burial(directory.shard()), self.write(ops, None, patience)));
             }
-            (Step::Remove(_), _) => {
+            (ReplayStep::Remove(_), _) => {
                 let expected = shared.real(change.placeholder?.0);
                 let unlink = pb::Unlink { directory: directory.0, name, expected, ..Default::default() };
                 self.write(vec![Op::Unlink(unlink)], None, patience)
             }
             (_, op) => Work::Write(self.with_conditions(op, change, shared), patience),
         };
-        Some((Purpose::Late, work))
+        Some((JobPurpose::Late, work))
     }
 
     /// Builds the write for replaying a change, with its preconditions. A change whose caller is still
@@ -241,15 +241,15 @@ impl Holder {
     pub(super) fn on_replay_reply(&mut self, done: Done, shared: &mut SharedState) {
         let Some(change) = self.queue.front_mut().and_then(Item::change_mut) else { return };
         match (change.step.clone(), done) {
-            (Step::Verify, Done::Read(reply)) => match *reply {
+            (ReplayStep::Verify, Done::Read(reply)) => match *reply {
                 shard_reply::Result::Walk(walk)
                     if walk.consumed == 1 && walk.inode == shared.real(change.inode.0) =>
                 {
-                    change.step = Step::Apply;
+                    change.step = ReplayStep::Apply;
                 }
                 _ => self.finish_late(Err(ShardError::Changed.with("the file to rename")), shared),
             },
-            (Step::Find(error), Done::Read(reply)) => match *reply {
+            (ReplayStep::Find(error), Done::Read(reply)) => match *reply {
                 shard_reply::Result::Walk(walk)
                     if walk.consumed == 1
                         && InodeId(walk.inode).is_directory()
@@ -267,9 +267,9 @@ impl Holder {
                 let result = results.swap_remove(0);
                 match (step, refusal(&result).cloned()) {
                     _ if is_busy(&result) => {}
-                    (Step::Remove(error), _) => self.finish_late(Err(error), shared),
+                    (ReplayStep::Remove(error), _) => self.finish_late(Err(error), shared),
                     (_, Some(error)) => self.on_late_refusal(error, shared),
-                    (Step::Bury(error), None) => {
+                    (ReplayStep::Bury(error), None) => {
                         let destination = self.queue.front().map(|item| self.directory_of(item, shared));
                         self.end_burial(destination, error, shared);
                     }
@@ -288,17 +288,17 @@ impl Holder {
         let Some(change) = item.change_mut() else { return };
         match change.step.clone() {
             _ if change.may_have_expired && !is_taken(&error) => item.store_again(),
-            Step::Bury(_) if is_missing(&error) && self.burials.go_up(directory, shared.top) => {
+            ReplayStep::Bury(_) if is_missing(&error) && self.burials.go_up(directory, shared.top) => {
                 leave_directory(item);
             }
-            Step::Bury(cause) => {
+            ReplayStep::Bury(cause) => {
                 let last = Some(burial::last_layout());
                 match change.unstored.as_mut().filter(|policies| policies.span != last) {
                     Some(policies) => policies.span = last,
                     None => self.end_burial(None, cause, shared),
                 }
             }
-            _ if is_mkdir && is_taken(&error) => change.step = Step::Find(error),
+            _ if is_mkdir && is_taken(&error) => change.step = ReplayStep::Find(error),
             _ => self.give_up(error, shared),
         }
     }
@@ -309,7 +309,7 @@ impl Holder {
         let (directory, _) = item.place();
         match item.change_mut() {
             Some(change) if change.bytes > 0 && change.caller == Caller::Answered => {
-                change.step = Step::Bury(error);
+                change.step = ReplayStep::Bury(error);
                 if self.burials.directory_for(directory) != directory {
                     leave_directory(item);
                 }
@@ -325,7 +325,7 @@ impl Holder {
         change.buried_in = destination;
         change.unstored = None;
         if !is_taken(&error) && change.placeholder.is_some_and(|it| !late.missing.contains(&it)) {
-            change.step = Step::Remove(error);
+            change.step = ReplayStep::Remove(error);
         } else {
             self.finish_late(Err(error), shared);
         }
@@ -340,7 +340,7 @@ impl Holder {
             Ok(Some(
                 Written::Link(pb::LinkReply { inode, .. })
                 | Written::LocalMkdir(pb::LocalMkdirReply { inode, .. }),
-            )) if makes(&item.op) => {
+            )) if creates_inode(&item.op) => {
                 shared.renumbered.insert(change.inode.0, *inode);
             }
             Ok(_) => {}
@@ -350,9 +350,9 @@ impl Holder {
                 let is_implied = late.stopped.is_some()
                     && matches!(item.op, Op::SetAttributes(_))
                     && late.missing.contains(&change.inode);
-                late.missing.extend(makes(&item.op).then_some(change.inode));
+                late.missing.extend(creates_inode(&item.op).then_some(change.inode));
                 if is_loss(&item, error, shared.defers) && !is_implied {
-                    late.stopped.get_or_insert_with(|| after(error));
+                    late.stopped.get_or_insert_with(|| follow_up_error(error));
                     let (directory, name) = item.place();
                     let buried_as = change.buried_in.map(|_| burial::name(&name, change.inode));
                     let buried_in = change.buried_in.unwrap_or(directory);

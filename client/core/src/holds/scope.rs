@@ -8,7 +8,7 @@ use eggs_proto::{InodeId, acl, pb};
 
 use super::Place;
 
-pub(super) enum Scope {
+pub(super) enum WriteScope {
     /// The write changes nothing that a holder caches, and depends on nothing in the queue.
     Nothing,
     /// The write changes nothing that a holder caches, but the given directory must exist.
@@ -24,19 +24,19 @@ pub(super) enum Scope {
     Unknown,
 }
 
-impl Scope {
+impl WriteScope {
     pub fn into_names(self) -> Vec<Place> {
         match self {
-            Scope::Names(names) => names,
-            Scope::Rules(directory) => vec![(directory, Bytes::new())],
+            WriteScope::Names(names) => names,
+            WriteScope::Rules(directory) => vec![(directory, Bytes::new())],
             _ => Vec::new(),
         }
     }
 }
 
-pub(super) fn of(op: &Op) -> Scope {
+pub(super) fn of(op: &Op) -> WriteScope {
     let names = |names: &[(u64, &Bytes)]| {
-        Scope::Names(names.iter().map(|&(directory, name)| (InodeId(directory), name.clone())).collect())
+        WriteScope::Names(names.iter().map(|&(directory, name)| (InodeId(directory), name.clone())).collect())
     };
     match op {
         Op::ExtendEden(pb::ExtendEden { pieces: None, .. })
@@ -45,9 +45,9 @@ pub(super) fn of(op: &Op) -> Scope {
         | Op::CertifyEarly(_)
         | Op::TakeNumbers(_)
         | Op::TakeLease(_)
-        | Op::RenewLease(_) => Scope::Nothing,
+        | Op::RenewLease(_) => WriteScope::Nothing,
         Op::ExtendEden(_) | Op::HoldFiles(_) | Op::Lend(_) | Op::MarkLink(_) | Op::Purge(_) => names(&[]),
-        Op::StartEden(op) => Scope::Beside(InodeId(op.directory)),
+        Op::StartEden(op) => WriteScope::Beside(InodeId(op.directory)),
         Op::PutSmall(pb::PutSmall { directory, name, .. })
         | Op::LinkEden(pb::LinkEden { directory, name, .. })
         | Op::Unlink(pb::Unlink { directory, name, .. }) => names(&[(*directory, name)]),
@@ -67,18 +67,18 @@ pub(super) fn of(op: &Op) -> Scope {
         Op::SetAttributes(op)
             if InodeId(op.inode).is_directory() && op.set_xattrs.iter().any(|it| !acl::is_acl(&it.name)) =>
         {
-            Scope::Rules(InodeId(op.inode))
+            WriteScope::Rules(InodeId(op.inode))
         }
         Op::SetAttributes(op) => names(&[(op.inode, &Bytes::new())]),
-        Op::SetLock(_) | Op::EndLease(_) | Op::PutKey(_) | Op::RemoveKey(_) => Scope::Handover,
-        _ => Scope::Unknown,
+        Op::SetLock(_) | Op::EndLease(_) | Op::PutKey(_) | Op::RemoveKey(_) => WriteScope::Handover,
+        _ => WriteScope::Unknown,
     }
 }
 
 /// Returns the names that a write may change, or `None` if it may change any name. An empty name stands for
 /// the attributes of its inode.
 pub fn changed_by(op: &Op) -> Option<Vec<(InodeId, Bytes)>> {
-    Some(of(op)).filter(|scope| !matches!(scope, Scope::Unknown)).map(Scope::into_names)
+    Some(of(op)).filter(|scope| !matches!(scope, WriteScope::Unknown)).map(WriteScope::into_names)
 }
 
 /// Returns whether a write removes a name from a file or directory.

@@ -160,7 +160,7 @@ fn unlink(name: &'static str) -> Op {
 }
 
 #[test]
-fn files_stay_known_only_where_a_hold_covers_them() {
+fn files_stay_cached_only_if_holds_cover_files() {
     for covers_files in [true, false] {
         let mut world = World::new(covers_files);
         world.make("f");
@@ -176,7 +176,7 @@ fn files_stay_known_only_where_a_hold_covers_them() {
 }
 
 #[test]
-fn a_listing_is_answered_in_pages_while_all_its_names_are_known() {
+fn listing_is_served_in_pages_while_all_names_are_cached() {
     let mut world = World::new(true);
     for name in ["c", "a", "d", "b"] {
         world.make(name);
@@ -222,7 +222,7 @@ fn a_link_stays_a_link_if_anything_comes_before_the_unlink() {
 }
 
 #[test]
-fn the_result_of_a_bypass_is_learned_unless_another_has_met_it() {
+fn bypass_result_is_cached_unless_another_write_overlapped() {
     let done = [pb::WriteResult { result: Some(Written::Done(pb::Done {})), time: 77 }];
     let stat = shard_request::Op::Stat(pb::Stat { inode: directory(1).0, at: 0 });
     for is_alone in [true, false] {
@@ -256,7 +256,7 @@ fn a_listing_with_a_hard_link_is_left_to_the_shard() {
 }
 
 #[test]
-fn a_queue_goes_on_after_an_outdated_reservation() {
+fn queue_continues_after_a_stale_reservation() {
     let mut world = World::new(true);
     let link = pb::LinkEden {
         file: InodeId::new(InodeType::File, SHARD, 5).0,
@@ -280,7 +280,7 @@ fn a_queue_goes_on_after_an_outdated_reservation() {
 }
 
 #[test]
-fn own_directories_are_taken_however_slowly_each_fills() {
+fn own_directories_are_held_however_slowly_each_fills() {
     for are_own in [true, false] {
         let mut world = World::new(true);
         world.wait(3000);
@@ -296,7 +296,7 @@ fn own_directories_are_taken_however_slowly_each_fills() {
 }
 
 #[test]
-fn a_version_with_pieces_is_known_unless_it_was_changed_meanwhile() {
+fn version_with_pieces_is_cached_unless_changed_concurrently() {
     for is_changed in [false, true] {
         let mut world = World::new(true);
         let old = world.make("f");

@@ -17,12 +17,12 @@ pub struct OlderSearch {
     /// Creation time of the newer entry. The result must be older, or following the chain of names might
     /// never end.
     before: u64,
-    step: Step,
+    step: OlderSearchStep,
     found: Option<Entry>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Step {
+enum OlderSearchStep {
     Dead,
     Living,
     /// List the dead map again, because the name may have moved there between the first two listings.
@@ -36,7 +36,7 @@ impl OlderSearch {
         Some(OlderSearch {
             wanted: older_name(entry)?,
             before: entry.created_at,
-            step: Step::Dead,
+            step: OlderSearchStep::Dead,
             found: None,
         })
     }
@@ -45,11 +45,11 @@ impl OlderSearch {
         let DeadEntry { directory, name, died_at, .. } = self.wanted.clone();
         let one = List { directory, limit: 1, goes_on: true, ..List::default() };
         match self.step {
-            Step::Dead | Step::DeadAgain => {
+            OlderSearchStep::Dead | OlderSearchStep::DeadAgain => {
                 Some(List { dead: true, after_name: name, after_died_at: died_at.saturating_sub(1), ..one })
             }
-            Step::Living => Some(List { prefix: name, ..one }),
-            Step::Done => None,
+            OlderSearchStep::Living => Some(List { prefix: name, ..one }),
+            OlderSearchStep::Done => None,
         }
     }
 
@@ -62,9 +62,9 @@ impl OlderSearch {
         };
         self.found = reply.entries.into_iter().find(is_it).map(|entry| Entry { died_at: *died_at, ..entry });
         self.step = match (self.step, &self.found) {
-            (Step::Dead, None) if reply.may_lack_moves => Step::Living,
-            (Step::Living, None) => Step::DeadAgain,
-            _ => Step::Done,
+            (OlderSearchStep::Dead, None) if reply.may_lack_moves => OlderSearchStep::Living,
+            (OlderSearchStep::Living, None) => OlderSearchStep::DeadAgain,
+            _ => OlderSearchStep::Done,
         };
     }
 
@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_old_name_is_found_whenever_its_move_ends() {
+    fn old_name_is_found_regardless_of_when_the_move_completes() {
         let came_from = Some(OtherName { directory: 1, name: "old".into(), died_at: 0 });
         let moved = Entry { target: 7, created_at: 20, came_from, ..Entry::default() };
         let old = Entry { name: "old".into(), target: 7, created_at: 10, ..Entry::default() };

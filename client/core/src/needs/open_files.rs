@@ -18,7 +18,7 @@ pub const REPORTED_WITHIN: Duration = Duration::from_secs(2);
 
 /// The state of a file that is reported to its shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Report {
+pub enum OpenFileReport {
     Open,
     Closed,
 }
@@ -26,13 +26,13 @@ pub enum Report {
 /// The files that a client has open. All times are from the client's monotonic clock.
 #[derive(Debug, Default)]
 pub struct OpenFiles {
-    files: BTreeMap<InodeId, OpenFile>,
+    files: BTreeMap<InodeId, TrackedOpenFile>,
     /// All files, ordered by their `report_at`.
     schedule: BTreeSet<(Duration, InodeId)>,
 }
 
 #[derive(Debug)]
-struct OpenFile {
+struct TrackedOpenFile {
     users: usize,
     /// Number of `users` that are modifying the file.
     writers: usize,
@@ -47,7 +47,7 @@ impl OpenFiles {
     }
 
     pub fn open(&mut self, file: InodeId, now: Duration) {
-        let new = OpenFile {
+        let new = TrackedOpenFile {
             users: 0,
             writers: 0,
             report_at: now + REPORT_AFTER,
@@ -119,7 +119,7 @@ impl OpenFiles {
 
     /// Returns the reports to send now. The caller must wait for their replies before calling again, so that
     /// reports arrive in order.
-    pub fn take_due(&mut self, now: Duration) -> Vec<(InodeId, Report)> {
+    pub fn take_due(&mut self, now: Duration) -> Vec<(InodeId, OpenFileReport)> {
         let mut due = Vec::new();
         while let Some(&(_, file)) = self.schedule.first().filter(|(at, _)| *at <= now) {
             self.schedule.pop_first();
@@ -127,10 +127,13 @@ impl OpenFiles {
                 open.report_at = now + IN_USE / 4;
                 open.is_reported = true;
                 self.schedule.insert((open.report_at, file));
-                due.push((file, if open.is_withdrawn { Report::Closed } else { Report::Open }));
+                due.push((
+                    file,
+                    if open.is_withdrawn { OpenFileReport::Closed } else { OpenFileReport::Open },
+                ));
             } else {
                 self.files.remove(&file);
-                due.push((file, Report::Closed));
+                due.push((file, OpenFileReport::Closed));
             }
         }
         due
@@ -142,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_file_that_stays_open_is_reported_renewed_and_released() {
+    fn only_long_open_files_are_reported_renewed_and_released() {
         let [brief, long] = [InodeId(1), InodeId(2)];
         let mut files = OpenFiles::default();
         for file in [brief, long, long] {
@@ -150,12 +153,12 @@ mod tests {
         }
         assert_eq!(files.take_due(TICK), []);
         assert!(!files.close(brief));
-        assert_eq!(files.take_due(REPORT_AFTER), [(long, Report::Open)]);
+        assert_eq!(files.take_due(REPORT_AFTER), [(long, OpenFileReport::Open)]);
         assert!(!files.close(long));
         assert_eq!(files.take_due(REPORTED_WITHIN), []);
-        assert_eq!(files.take_due(IN_USE / 2), [(long, Report::Open)]);
+        assert_eq!(files.take_due(IN_USE / 2), [(long, OpenFileReport::Open)]);
         assert!(files.close(long));
-        assert_eq!(files.take_due(IN_USE / 2), [(long, Report::Closed)]);
+        assert_eq!(files.take_due(IN_USE / 2), [(long, OpenFileReport::Closed)]);
         assert!(files.is_empty());
     }
 }

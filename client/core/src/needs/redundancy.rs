@@ -92,14 +92,14 @@ impl Redundancy {
 
 /// A proposal to store a version again under the policies `to`.
 #[derive(Debug, Clone, Copy)]
-pub struct Restripe<'a> {
+pub struct RestripeProposal<'a> {
     pub size: u64,
     /// The current redundancy of all spans that the version reads from.
     pub has: Redundancy,
     pub to: &'a Policies,
 }
 
-impl Restripe<'_> {
+impl RestripeProposal<'_> {
     /// Returns whether the restripe could reduce redundancy. If not, the claims need not be checked.
     pub fn may_weaken(&self) -> bool {
         self.harms(None)
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restripe_takes_only_what_no_need_asks_for() {
+    fn restripe_only_drops_redundancy_that_no_need_requires() {
         let disks = |parity| Redundancy::new(Some(parity), false);
         let object = Redundancy::new(None, true);
         let both = Redundancy { in_bucket: true, ..disks(2) };
@@ -291,7 +291,7 @@ mod tests {
             (both, parity(2), Some(copied()), true),
             (both, parity(2), Some(parity(2)), false),
         ] {
-            let restripe = Restripe { size: u64::from(MIB) + 5000, has, to: &to };
+            let restripe = RestripeProposal { size: u64::from(MIB) + 5000, has, to: &to };
             assert_eq!(
                 restripe.spared_for(&link(asked.clone())).is_some(),
                 is_spared,
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn a_span_returns_from_a_bucket_with_the_most_parity_that_is_asked_for() {
+    fn span_leaving_a_bucket_gets_highest_required_parity() {
         let bare_bucket = Policies { span: parity(0).span, ..bucket() };
         for (places, size, expected) in [
             (vec![Some(parity(0))], MIB, (0, CLASS_FLASH)),
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn new_contents_get_the_most_parity_at_each_size() {
+    fn new_contents_get_the_highest_parity_at_each_size() {
         let many = |first: u32| spans(&(0..32).map(|n| (first + n * 8192, n % 2 * 2)).collect::<Vec<_>>());
         let mixed = spans(&[(8192, 0), (2 * MIB, 3)]);
         let all = [parity(0), parity(1), mixed, policy::defaults(), many(8192), many(12_288)];

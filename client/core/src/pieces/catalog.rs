@@ -10,7 +10,7 @@ use std::sync::Arc;
 use eggs_proto::limits::PIECES_MAX;
 use eggs_proto::{InodeId, pb};
 
-use super::written::Written;
+use super::written::WrittenContents;
 use super::{CutCell, HOPS_MAX, Piece, PieceError, Source, depth, lent_bytes, total};
 use crate::crc::Crc;
 use crate::layout::Rules;
@@ -71,9 +71,9 @@ impl From<PieceError> for Lack {
 
 /// Collects the needs of several queries, keeping each cell once and one request per file.
 #[derive(Default)]
-pub(super) struct Needs(BTreeMap<(InodeId, Option<u64>), Need>);
+pub(super) struct PendingFetches(BTreeMap<(InodeId, Option<u64>), Need>);
 
-impl Needs {
+impl PendingFetches {
     pub fn note<T>(&mut self, answer: Result<T, Lack>) -> Result<Option<T>, Lack> {
         let Err(Lack::Needs(needs)) = answer else { return answer.map(Some) };
         for need in needs {
@@ -124,12 +124,12 @@ pub(super) struct KnownFile {
     /// they can be dropped at any time.
     pub pages: BTreeMap<u64, u32>,
     /// Set if this client wrote the file, in which case the file's own bytes are read from here.
-    pub written: Option<Written>,
+    pub written: Option<WrittenContents>,
     pub is_used: bool,
 }
 
 impl KnownFile {
-    pub fn written(sum: Crc, composition: Option<pb::Composition>, written: Written) -> KnownFile {
+    pub fn written(sum: Crc, composition: Option<pb::Composition>, written: WrittenContents) -> KnownFile {
         KnownFile { sum, composition, written: Some(written), is_used: true, ..KnownFile::default() }
     }
 
@@ -291,7 +291,7 @@ impl Catalog {
         if areas.is_empty() {
             return Ok(true);
         }
-        let mut needs = Needs::default();
+        let mut needs = PendingFetches::default();
         let mut are_in = true;
         for &file in files {
             let known = needs.note(self.files.get(&file).ok_or(Lack::from(Need::File(file))))?;

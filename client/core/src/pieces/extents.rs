@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use eggs_proto::InodeId;
 
-use super::catalog::Needs;
+use super::catalog::PendingFetches;
 use super::{Catalog, HOPS_MAX, Lack, PieceError, Source, touched};
 use crate::span::{Body, StoredSpan};
 
@@ -45,18 +45,23 @@ impl Extent {
     }
 }
 
-struct Search<'a> {
+struct ExtentSearch<'a> {
     catalog: &'a mut Catalog,
     extents: Vec<Extent>,
-    needs: Needs,
+    needs: PendingFetches,
     /// Number of extents that are still wanted. A range with missing metadata counts as one extent.
-    room: usize,
+    remaining: usize,
 }
 
 impl Catalog {
     /// Returns the first extents of the given file ranges, in order, up to `limit` extents.
     pub fn extents(&mut self, ranges: &[(InodeId, Range<u64>)], limit: usize) -> Result<Vec<Extent>, Lack> {
-        let mut search = Search { catalog: self, extents: Vec::new(), needs: Needs::default(), room: limit };
+        let mut search = ExtentSearch {
+            catalog: self,
+            extents: Vec::new(),
+            needs: PendingFetches::default(),
+            remaining: limit,
+        };
         for (file, range) in ranges {
             search.contents(*file, range.clone(), 0)?;
         }
@@ -64,16 +69,16 @@ impl Catalog {
     }
 }
 
-impl Search<'_> {
+impl ExtentSearch<'_> {
     fn contents(&mut self, file: InodeId, range: Range<u64>, hops: u32) -> Result<(), Lack> {
         if hops > HOPS_MAX {
             return Err(PieceError::TooDeep.into());
         }
-        if self.room == 0 || range.is_empty() {
+        if self.remaining == 0 || range.is_empty() {
             return Ok(());
         }
         let Some(known) = self.needs.note(self.catalog.file(file, range.end))? else {
-            self.room -= 1;
+            self.remaining -= 1;
             return Ok(());
         };
         if known.composition.is_none() {
@@ -83,9 +88,9 @@ impl Search<'_> {
             let in_source = |offset: u64| piece.before.length + (offset - piece.start.length);
             let part = in_source(range.start.max(piece.start.length))..in_source(range.end.min(piece.end()));
             match piece.source {
-                _ if self.room == 0 => break,
+                _ if self.remaining == 0 => break,
                 Source::Zeros => {
-                    self.room -= 1;
+                    self.remaining -= 1;
                     self.extents.push(Extent::Hole(part.end - part.start));
                 }
                 Source::Own => self.spans(file, part)?,
@@ -97,8 +102,8 @@ impl Search<'_> {
 
     fn spans(&mut self, file: InodeId, Range { mut start, end }: Range<u64>) -> Result<(), Lack> {
         let known = self.catalog.file(file, 0)?;
-        while start < end && self.room > 0 {
-            self.room -= 1;
+        while start < end && self.remaining > 0 {
+            self.remaining -= 1;
             let Some(span) = self.needs.note(known.span(file, start))? else { break };
             let range = (start - span.offset) as u32..(end.min(span.end()) - span.offset) as u32;
             start = span.end();

@@ -16,7 +16,7 @@ use bytes::BytesMut;
 use eggs_proto::InodeId;
 use eggs_proto::limits::{LENDERS_MAX, PIECES_MAX};
 
-use super::catalog::Needs;
+use super::catalog::PendingFetches;
 use super::{
     Catalog, HOPS_MAX, Lack, Piece, PieceError, Source, between, depth, lent_bytes, push, total, touched,
 };
@@ -69,7 +69,7 @@ impl Default for Limits {
 }
 
 #[derive(Debug)]
-enum Part {
+enum RecipePart {
     /// The bytes between two positions in the file's own spans.
     Own(Crc, Crc),
     Zeros(u64),
@@ -82,7 +82,7 @@ enum Part {
 pub struct Recipe {
     limits: Limits,
     /// Parts whose CRCs are not known yet. Once they are, the parts move to `pieces`.
-    parts: VecDeque<Part>,
+    parts: VecDeque<RecipePart>,
     pieces: Vec<Piece>,
     own: Crc,
     sources: BTreeSet<InodeId>,
@@ -125,17 +125,17 @@ impl Recipe {
 
     /// Returns how many more ranges or holes fit, assuming that each is surrounded by own bytes. Also
     /// reserves space for a plan that fails halfway.
-    fn room(&self) -> usize {
+    fn remaining_capacity(&self) -> usize {
         PIECES_MAX.saturating_sub(self.limits.merged_pieces_max + self.parts.len() + 2) / 2
     }
 
     /// Appends a hole. Returns false if the writer must store the zeros instead.
     #[must_use]
     pub fn zeros(&mut self, own: Crc, length: u64) -> bool {
-        let fits = length >= self.limits.hole_bytes_min.max(1) && self.room() > PIECES_MAX / 8;
+        let fits = length >= self.limits.hole_bytes_min.max(1) && self.remaining_capacity() > PIECES_MAX / 8;
         if fits {
             self.end(own);
-            self.parts.push_back(Part::Zeros(length));
+            self.parts.push_back(RecipePart::Zeros(length));
         }
         fits
     }
@@ -144,7 +144,7 @@ impl Recipe {
     /// instead.
     #[must_use]
     pub fn borrow(&mut self, own: Crc, file: InodeId, size: u64, range: Range<u64>) -> bool {
-        if let Some(Part::Borrowed(last, before)) = self.parts.back_mut()
+        if let Some(RecipePart::Borrowed(last, before)) = self.parts.back_mut()
             && (own, *last, before.end) == (self.own, file, range.start)
         {
             before.end = range.end;
@@ -152,14 +152,14 @@ impl Recipe {
         }
         // When few pieces are left, only accept ranges so long that the remaining pieces, at this length
         // each, would reach the end of the source.
-        let reach = (range.end - range.start).saturating_mul(self.room() as u64);
+        let reach = (range.end - range.start).saturating_mul(self.remaining_capacity() as u64);
         let fits = !range.is_empty()
-            && (self.room() > PIECES_MAX / 8 || reach >= size - range.start)
+            && (self.remaining_capacity() > PIECES_MAX / 8 || reach >= size - range.start)
             && (self.sources.len() < LENDERS_MAX / 2 || self.sources.contains(&file));
         if fits {
             self.end(own);
             self.sources.insert(file);
-            self.parts.push_back(Part::Borrowed(file, range));
+            self.parts.push_back(RecipePart::Borrowed(file, range));
         }
         fits
     }
@@ -167,7 +167,7 @@ impl Recipe {
     /// Appends the bytes that were added to the file's own spans since the last call.
     fn end(&mut self, own: Crc) {
         if own.length > self.own.length {
-            self.parts.push_back(Part::Own(std::mem::replace(&mut self.own, own), own));
+            self.parts.push_back(RecipePart::Own(std::mem::replace(&mut self.own, own), own));
         }
     }
 
@@ -198,14 +198,14 @@ impl Recipe {
 
     fn find_sums(&mut self, catalog: &mut Catalog) -> Result<(), Lack> {
         while !self.parts.is_empty() {
-            let mut needs = Needs::default();
+            let mut needs = PendingFetches::default();
             let mut found = Vec::new();
             let start = Crc::default();
             for part in self.parts.iter().take(PARTS_AT_ONCE) {
                 let (source, before, end, depth) = match *part {
-                    Part::Own(from, to) => (Source::Own, from, to, 0),
-                    Part::Zeros(length) => (Source::Zeros, start, Crc::of_zeros(length), 0),
-                    Part::Borrowed(file, ref range) => {
+                    RecipePart::Own(from, to) => (Source::Own, from, to, 0),
+                    RecipePart::Zeros(length) => (Source::Zeros, start, Crc::of_zeros(length), 0),
+                    RecipePart::Borrowed(file, ref range) => {
                         let from = needs.note(catalog.sum(file, range.start))?;
                         let to = needs.note(catalog.sum(file, range.end))?;
                         let Some((from, to)) = from.zip(to) else { continue };

@@ -237,7 +237,7 @@ proptest! {
     /// Each change replaces a range by new bytes, a hole or a range of an earlier version. The writer's
     /// catalog goes stale.
     #[test]
-    fn versions_have_their_bytes_while_others_are_restriped_and_purged(
+    fn versions_stay_readable_while_others_are_restriped_and_purged(
         changes in prop::collection::vec((0..6u8, any::<u16>(), 0..30usize, 1..40usize, any::<u8>()), 1..80),
     ) {
         let mut shards = Shards::default();
@@ -288,7 +288,7 @@ proptest! {
 }
 
 #[test]
-fn unsound_pieces_are_refused() {
+fn invalid_pieces_are_rejected() {
     let read = |change: fn(&mut pb::Piece, InodeId)| {
         let mut shards = Shards::default();
         let sum = Crc::of(b"abc");
@@ -404,22 +404,22 @@ fn assert_cheap(first_size: u64, length: u64, written_bytes_max: u64) {
 }
 
 #[test]
-fn cost_of_lines_of_a_log() {
+fn appending_lines_to_a_log_is_cheap() {
     assert_cheap(0, 100, 4096);
 }
 
 #[test]
-fn cost_of_pages_of_a_log() {
+fn appending_pages_to_a_log_is_cheap() {
     assert_cheap(0, 4096, 6 * 4096);
 }
 
 #[test]
-fn cost_of_pages_of_a_small_database() {
+fn overwriting_pages_of_a_small_database_is_cheap() {
     assert_cheap(1 << 20, 4096, 6 * 4096);
 }
 
 #[test]
 #[ignore = "in the full suite"]
-fn cost_of_pages_of_a_large_database() {
+fn overwriting_pages_of_a_large_database_is_cheap() {
     assert_cheap(4 << 30, 4096, 6 * 4096);
 }

@@ -20,13 +20,13 @@ const PART_BYTES: usize = 64 << 10;
 
 /// The bytes of a file's own spans, and the rules under which they were stored.
 #[derive(Debug)]
-pub(super) struct Written {
+pub(super) struct WrittenContents {
     parts: Vec<Arc<StoredSpan>>,
     pub rules: Arc<Rules>,
 }
 
-impl Written {
-    fn new(own: &Bytes, rules: Arc<Rules>) -> Written {
+impl WrittenContents {
+    fn new(own: &Bytes, rules: Arc<Rules>) -> WrittenContents {
         let part = |start: usize| {
             let bytes = own.slice(start..own.len().min(start + PART_BYTES));
             Arc::new(StoredSpan {
@@ -38,7 +38,7 @@ impl Written {
                 copy: None,
             })
         };
-        Written { parts: (0..own.len()).step_by(PART_BYTES).map(part).collect(), rules }
+        WrittenContents { parts: (0..own.len()).step_by(PART_BYTES).map(part).collect(), rules }
     }
 
     fn sum(&self) -> Crc {
@@ -71,7 +71,7 @@ impl Catalog {
         if !own.is_empty() && is_zero(own) {
             return false;
         }
-        let written = Written::new(own, rules);
+        let written = WrittenContents::new(own, rules);
         let own_sum = written.sum();
         let composition = pieces.map(|new| pb::Composition {
             keeps: new.keeps,
@@ -100,7 +100,7 @@ impl Catalog {
             (1 + known.spans.len()) * FILE_BYTES
                 + size_of_val(&known.pieces[..])
                 + sums * size_of::<Crc>()
-                + known.written.as_ref().map_or(0, Written::length)
+                + known.written.as_ref().map_or(0, WrittenContents::length)
         };
         self.files.values().map(of_file).sum()
     }
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_of_appends_needs_no_request() {
+    fn series_of_appends_needs_no_request() {
         let mut contents = (0..150_000_u32).map(|n| (n % 251) as u8).collect::<Vec<_>>();
         let mut catalog = Catalog::default();
         assert!(catalog.add_written((file(1), Crc::of(&contents)), &contents.clone().into(), None, rules()));
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn other_bytes_and_other_rules_are_not_trusted() {
+    fn mismatched_bytes_or_rules_are_not_trusted() {
         let mut catalog = Catalog::default();
         let own = Bytes::from_static(b"contents");
         assert!(!catalog.add_written((file(1), Crc::of(b"Contents")), &own, None, rules()));

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use bytes::{Buf, Bytes, BytesMut};
 
-use super::{Cell, ReadSpan, Target};
+use super::{CellState, ReadSpan, Target};
 use crate::code::Code;
 use crate::crc::Crc;
 use crate::layout::Layout;
@@ -16,7 +16,7 @@ impl ReadSpan {
     /// count.
     pub fn has_reconstructed(&self) -> bool {
         let Body::Blocks { layout, .. } = self.span.body else { return false };
-        let lacks = |stripe, block| !matches!(self.cells[self.at(layout, stripe, block)], Cell::Have(_));
+        let lacks = |stripe, block| !matches!(self.cells[self.at(layout, stripe, block)], CellState::Have(_));
         !layout.is_mirrored()
             && self.stripes.clone().any(|stripe| self.columns(layout, stripe).any(|n| lacks(stripe, n)))
     }
@@ -32,7 +32,7 @@ impl ReadSpan {
             for column in columns {
                 let range = self.wanted_of(layout, stripe, column);
                 let cell = rebuilt.get(&column).or(match &cells[column] {
-                    Cell::Have(cell) => Some(cell),
+                    CellState::Have(cell) => Some(cell),
                     _ => None,
                 });
                 bytes.push(cell.ok_or("a cell is missing")?.slice(range));
@@ -58,16 +58,16 @@ impl ReadSpan {
         &self,
         layout: Layout,
         stripe: usize,
-        cells: &[Cell],
+        cells: &[CellState],
         columns: Range<usize>,
         code: &mut Option<Code>,
     ) -> Result<BTreeMap<usize, Bytes>, String> {
-        let wanted: Vec<usize> = columns.filter(|&n| !matches!(cells[n], Cell::Have(_))).collect();
+        let wanted: Vec<usize> = columns.filter(|&n| !matches!(cells[n], CellState::Have(_))).collect();
         if wanted.is_empty() {
             return Ok(BTreeMap::new());
         }
-        let have = |(n, cell): (usize, &'_ Cell)| match cell {
-            Cell::Have(cell) => Some((n, cell.clone())),
+        let have = |(n, cell): (usize, &'_ CellState)| match cell {
+            CellState::Have(cell) => Some((n, cell.clone())),
             _ => None,
         };
         let there: Vec<(usize, Bytes)> =

@@ -75,7 +75,7 @@ fn a_whole_read_fetches_each_data_block_once_and_no_parity() {
 }
 
 #[test]
-fn mirrors_are_taken_in_turn() {
+fn reads_rotate_over_mirrors() {
     let disk = disk(5000, 1, 2, 4096);
     let mut asked: Vec<usize> = (0..3)
         .map(|turn| fetches(&mut ReadSpan::new(disk.span.clone(), 0..1, |_| true, turn))[0].index)
@@ -85,7 +85,7 @@ fn mirrors_are_taken_in_turn() {
 }
 
 #[test]
-fn a_late_block_is_replaced_and_its_answer_still_welcome() {
+fn late_fetch_is_hedged_and_its_reply_still_used() {
     let disk = disk(100_000, 4, 2, 4096);
     let mut read = ReadSpan::new(disk.span.clone(), 0..4096, |_| true, 0);
     let [first] = fetches(&mut read)[..] else { panic!() };
@@ -98,7 +98,7 @@ fn a_late_block_is_replaced_and_its_answer_still_welcome() {
 }
 
 #[test]
-fn a_block_the_registry_avoids_is_asked_only_when_nothing_else_is_left() {
+fn avoided_service_is_only_used_as_a_last_resort() {
     let disk = disk(16_384, 4, 2, 4096);
     let mut read = ReadSpan::new(disk.span.clone(), 0..4096, |service| service.0 > 2, 0);
     let asked = fetches(&mut read);
@@ -154,7 +154,7 @@ fn fate() -> impl Strategy<Value = Fate> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
     #[test]
-    fn ranges_come_out_right_or_are_rightly_lost(
+    fn ranges_are_read_correctly_unless_too_many_cells_are_lost(
         size in 1..150_000usize, data in 1..=6u32, parity in 0..=3u32, cell in 0..20_000u32,
         at in any::<(u32, u32)>(), fates in prop::collection::vec(fate(), 9), seed in any::<u64>(),
         avoided in 0..512u32,
@@ -240,7 +240,7 @@ proptest! {
     /// Reads any data or parity block, in any range of stripes, with as many blocks missing as the parity
     /// allows.
     #[test]
-    fn a_block_is_read_or_computed(
+    fn block_is_read_or_reconstructed(
         size in 1..150_000usize, data in 1..=6u32, parity in 0..=3u32, cell in 0..20_000u32,
         at in any::<(u8, u8, u8)>(), gone in prop::collection::vec(0..9usize, 0..4), slow in 0..512u32,
     ) {
@@ -271,7 +271,7 @@ proptest! {
 }
 
 #[test]
-fn blocks_that_are_not_there_are_not_read() {
+fn out_of_range_block_reads_fail() {
     let disk = disk(100_000, 4, 2, 4096);
     for (index, stripes) in [(6, 0..1), (0, 0..100), (0, 3..3)] {
         let mut read = ReadSpan::block(disk.span.clone(), index, stripes, |_| true, 0);
@@ -280,7 +280,7 @@ fn blocks_that_are_not_there_are_not_read() {
 }
 
 #[test]
-fn a_slow_service_is_read_around_unless_there_is_no_way_around() {
+fn slow_service_is_avoided_if_possible() {
     let disk = disk(16_384, 4, 2, 4096);
     let asked = |slow: &[u64]| {
         let standing =
@@ -295,7 +295,7 @@ fn a_slow_service_is_read_around_unless_there_is_no_way_around() {
 
 /// Checks CL-34 for direct reads of parts of cells.
 #[test]
-fn parts_of_cells_are_the_range_and_are_checked() {
+fn cell_parts_cover_the_range_and_are_verified() {
     for (data, parity) in [(4, 2), (1, 2)] {
         let disk = disk(100_000, data, parity, 8192);
         let cell = disk.layout().cell_size() as u32;
@@ -326,7 +326,7 @@ fn parts_of_cells_are_the_range_and_are_checked() {
 
 /// Checks CL-34 for parts that are reconstructed from other cells.
 #[test]
-fn a_part_follows_from_parts_of_other_cells_that_agree() {
+fn part_is_reconstructed_from_consistent_parts_of_other_cells() {
     for (data, parity, count) in [(4, 2, 5), (3, 4, 4), (1, 2, 1)] {
         let disk = disk(100_000, data, parity, 8192);
         for at in [0, 9000, 50_000, 99_900] {
@@ -396,7 +396,7 @@ fn missing_pages(disk: &Disk, goal: SalvageGoal, is_bad: impl Fn(usize, usize) -
 }
 
 #[test]
-fn a_salvage_loses_only_pages_that_too_few_cells_have() {
+fn salvage_loses_only_pages_with_too_few_intact_cells() {
     // Each cell has four pages. The last page of the second cell is padding.
     let mut coded = disk(7 * 4096 - 10, 2, 1, 16_384);
     let one_block_and_a_page = |block, page| block == 0 || (block, page) == (1, 2);

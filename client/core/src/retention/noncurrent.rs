@@ -10,18 +10,18 @@ use eggs_proto::pb::{DirectoryPlaces, Entry, FormerKept, FormerParent, Versionin
 use eggs_proto::retention::ALL_TIME;
 use eggs_proto::{InodeId, Time};
 
-use super::{Ancestor, Inherited, LinkPlaces, Places, STEPS_MAX, Said, above, kept_after};
+use super::{Ancestor, LinkPlaces, Places, RetentionSetting, STEPS_MAX, Said, above, kept_after};
 
 /// A `versioning` policy, and a value of `noncurrent` that applies with it.
 #[derive(Debug, Clone, PartialEq)]
-struct Keeper {
+struct VersionRetention {
     versioning: Versioning,
     time: Said,
 }
 
 /// The policies that keep the dead entries of one directory as versions. The default keeps nothing.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Noncurrent(Vec<Keeper>);
+pub struct Noncurrent(Vec<VersionRetention>);
 
 impl Noncurrent {
     /// Creates the policies for a directory that has never been moved.
@@ -38,7 +38,7 @@ impl Noncurrent {
     fn add(&mut self, versioning: &Versioning, time: Said) {
         let time = Said { ends: time.ends.min(versioning.ends()), ..time };
         let was_set_there = versioning.changes.first().is_some_and(|&first| first < time.left.0);
-        let keeper = Keeper { versioning: versioning.clone(), time };
+        let keeper = VersionRetention { versioning: versioning.clone(), time };
         if was_set_there && time.value > 0 && !self.0.contains(&keeper) {
             self.0.push(keeper);
         }
@@ -51,13 +51,14 @@ impl Noncurrent {
 
     /// Returns until when a dead entry is kept as a version. The time is unset if the entry is not a version.
     pub fn keeps_until(&self, entry: &Entry) -> Time {
-        let keeps = |keeper: &&Keeper| {
+        let keeps = |keeper: &&VersionRetention| {
             entry.life().since < keeper.time.left.0
                 && !entry.is_dropped_until(keeper.time.left)
                 && keeper.versioning.has_kept(entry)
         };
-        let until =
-            |keeper: &Keeper| keeper.time.ends.min(kept_after(keeper.time.value, Time(entry.died_at)));
+        let until = |keeper: &VersionRetention| {
+            keeper.time.ends.min(kept_after(keeper.time.value, Time(entry.died_at)))
+        };
         self.0.iter().filter(keeps).map(until).max().unwrap_or_default()
     }
 
@@ -65,7 +66,7 @@ impl Noncurrent {
     /// before `entered_at`.
     pub(crate) fn shortened(&self, longest_ns: u64, entered_at: Time) -> Noncurrent {
         let mut shortened = Noncurrent::default();
-        for Keeper { versioning, time } in &self.0 {
+        for VersionRetention { versioning, time } in &self.0 {
             shortened.add(versioning, Said { value: time.value.min(longest_ns), ..*time });
             shortened.add(versioning, Said { left: time.left.min(entered_at), ..*time });
         }
@@ -75,7 +76,7 @@ impl Noncurrent {
 
 /// One directory on a path towards the root.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Step {
+struct AncestorStep {
     directory: InodeId,
     /// `left` and `ends` have the same meaning as in [`Said`].
     left: Time,
@@ -84,17 +85,17 @@ struct Step {
     value: Option<u64>,
 }
 
-impl Step {
+impl AncestorStep {
     /// Returns a copy of this step for each current and former value of `noncurrent` in `place`, unless the
     /// step already has a value.
-    fn with_values_of(self, place: &DirectoryPlaces) -> Vec<Step> {
+    fn with_values_of(self, place: &DirectoryPlaces) -> Vec<AncestorStep> {
         let Some(retention) = place.retention.as_ref().filter(|_| self.value.is_none()) else {
             return vec![self];
         };
         let present = FormerKept { kept: retention.kept, until: u64::MAX };
-        let step = |said: &FormerKept| Step {
+        let step = |said: &FormerKept| AncestorStep {
             ends: self.ends.min(Time(said.until)),
-            value: said.kept.and_then(|kept| Inherited::Noncurrent.of(&kept)),
+            value: said.kept.and_then(|kept| RetentionSetting::Noncurrent.of(&kept)),
             ..self
         };
         retention.before.iter().chain([&present]).map(step).collect()
@@ -111,7 +112,8 @@ impl Places {
         if is_whole && !has_versioning {
             return found;
         }
-        let mut waiting = vec![Step { directory: from.0, left: from.1, ends: Time::MAX, value: None }];
+        let mut waiting =
+            vec![AncestorStep { directory: from.0, left: from.1, ends: Time::MAX, value: None }];
         let mut seen = BTreeSet::new();
         while let Some(step) = waiting.pop() {
             if !is_whole || seen.len() >= STEPS_MAX {
@@ -125,7 +127,7 @@ impl Places {
                 if let Some(versioning) = versioning(place) {
                     self.times_at(step).into_iter().for_each(|time| found.add(versioning, time));
                 }
-                waiting.extend(above(place, step.left).map(|(directory, left)| Step {
+                waiting.extend(above(place, step.left).map(|(directory, left)| AncestorStep {
                     directory,
                     left,
                     ..step
@@ -154,10 +156,10 @@ impl Places {
     }
 
     /// Returns the values of `noncurrent` for a path that has reached a directory with `versioning`.
-    fn times_at(&self, Step { directory, left, ends, value }: Step) -> Vec<Said> {
+    fn times_at(&self, AncestorStep { directory, left, ends, value }: AncestorStep) -> Vec<Said> {
         let times = match value {
             Some(value) => vec![Said { value, left, ends: kept_after(value, left) }],
-            None => self.said_from((directory, left), Inherited::Noncurrent, &kept_after),
+            None => self.said_from((directory, left), RetentionSetting::Noncurrent, &kept_after),
         };
         times.into_iter().map(|time| Said { ends: time.ends.min(ends), ..time }).collect()
     }
@@ -169,8 +171,8 @@ impl Places {
         // Subdirectories may have a different `noncurrent` than this directory, so the former location is
         // also checked on its own.
         let there = self.noncurrent((InodeId(was.directory), Time(was.until))).0;
-        let is_kept_here = |former: &Keeper| {
-            here.iter().any(|Keeper { versioning, time }| {
+        let is_kept_here = |former: &VersionRetention| {
+            here.iter().any(|VersionRetention { versioning, time }| {
                 let is_as_long = time.value >= former.time.value && time.ends >= former.time.ends;
                 time.left == Time::MAX && is_as_long && *versioning == former.versioning
             })

@@ -91,7 +91,7 @@ fn only_versions_and_locked_entries_outlast_keep() {
 }
 
 #[test]
-fn the_nearest_noncurrent_counts_above_or_below_versioning() {
+fn nearest_noncurrent_applies_above_or_below_versioning() {
     let places = known(vec![
         lasting(20, place(1, ROOT)),
         versioned(place(2, inode(1))),
@@ -106,7 +106,7 @@ fn the_nearest_noncurrent_counts_above_or_below_versioning() {
 }
 
 #[test]
-fn a_policy_that_keeps_fewer_versions_waits_for_its_day() {
+fn policy_that_keeps_fewer_versions_applies_after_its_delay() {
     let mut shortened = lasting(3, versioned(place(1, ROOT)));
     shortened.retention.as_mut().unwrap().before = vec![FormerKept { kept: None, until: 50 * HOUR }];
     let mut unset = versioned(place(2, ROOT));
@@ -120,7 +120,7 @@ fn a_policy_that_keeps_fewer_versions_waits_for_its_day() {
 }
 
 #[test]
-fn a_move_or_removal_neither_ends_versions_nor_keeps_them_longer() {
+fn move_or_removal_does_not_change_version_retention() {
     let places = known(vec![
         lasting(20, versioned(place(1, ROOT))),
         place(2, ROOT),
@@ -141,7 +141,7 @@ fn a_move_or_removal_neither_ends_versions_nor_keeps_them_longer() {
 }
 
 #[test]
-fn a_limit_on_history_takes_only_versions_that_were_made_below_it() {
+fn history_limit_only_expires_versions_created_below_it() {
     let places = known(vec![versioned(place(1, ROOT)), place(2, ROOT), moved(2, place(3, inode(1)))]);
     let cut = Cut { top: inode(1), until: hour(20) };
     let rule = cut.shorten(places.rule(inode(3), &[], 0), &places, inode(3), hour(99));

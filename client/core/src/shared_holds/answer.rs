@@ -9,7 +9,7 @@ use eggs_proto::pb::shard_reply::Result as Reply;
 use eggs_proto::pb::shard_request::Op;
 use eggs_proto::{InodeId, ServiceError, ShardError, names, pb, policy};
 
-use super::known::{AtKey, Edge, Known, Name};
+use super::known::{EdgeVersionInfo, SharedEdge, SharedName, SharedNameCache};
 
 /// Returns whether the walk reads the current state and sees edges as they are stored. The outcome of a
 /// transaction changes what a walk sees.
@@ -17,7 +17,7 @@ pub(super) fn is_plain(walk: &pb::Walk) -> bool {
     walk.at == 0 && walk.moved.is_empty() && walk.not_moved.is_empty() && walk.exchanged.is_empty()
 }
 
-impl Known {
+impl SharedNameCache {
     pub fn answer(&mut self, op: &Op, now: Duration) -> Option<Reply> {
         match op {
             Op::Stat(stat) => {
@@ -88,9 +88,9 @@ impl Known {
         names::validate(name).ok()?;
         let policies = self.policies(here, before)?;
         let edge = match directory.name(name) {
-            Name::Unknown => return None,
-            Name::Present(edge) => edge,
-            Name::Absent => {
+            SharedName::Unknown => return None,
+            SharedName::Present(edge) => edge,
+            SharedName::Absent => {
                 let stopped = ShardError::NotFound.with(format_args!("'{}'", name.escape_ascii()));
                 let attributes = if walk.want_attributes { self.attributes(here) } else { None };
                 return Some(pb::WalkReply {
@@ -159,9 +159,9 @@ impl Known {
         let mut reply = pb::ListReply::default();
         for (name, known) in directory.after(&list.after_name) {
             let edge = match known {
-                Name::Absent => continue,
-                Name::Unknown => return None,
-                Name::Present(edge) => edge,
+                SharedName::Absent => continue,
+                SharedName::Unknown => return None,
+                SharedName::Present(edge) => edge,
             };
             if reply.entries.len() == limit as usize {
                 reply.more = true;
@@ -175,14 +175,15 @@ impl Known {
         directory.is_whole.then_some(reply)
     }
 
-    fn entry(&self, name: &Bytes, edge: &Edge, want_attributes: bool) -> Option<pb::Entry> {
+    fn entry(&self, name: &Bytes, edge: &SharedEdge, want_attributes: bool) -> Option<pb::Entry> {
         let has_attributes = (want_attributes || edge.target.is_link()) && edge.target.shard() == self.shard;
         let attributes = match &edge.attributes {
             _ if !has_attributes => None,
             Some(attributes) => Some(attributes.unpack()?),
             None => Some(self.attributes(edge.target)?),
         };
-        let AtKey { version, key_state, dropped } = edge.at_key.as_deref().cloned().unwrap_or_default();
+        let EdgeVersionInfo { version, key_state, dropped } =
+            edge.at_key.as_deref().cloned().unwrap_or_default();
         Some(pb::Entry {
             name: name.clone(),
             target: edge.target.0,

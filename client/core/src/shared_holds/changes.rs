@@ -12,36 +12,36 @@ const REMEMBERED_MAX: usize = 8192;
 
 /// A position in the order of the reads, grants, recalls and writes under one lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub(super) struct Sequence(u64);
+pub(super) struct LeaseSequence(u64);
 
 pub(super) type Place = (InodeId, Bytes);
 
 #[derive(Debug, Default)]
-struct Change {
+struct ChangeRecord {
     /// Number of writes in flight. `at` is when a write last began or ended.
     writes: u32,
-    at: Sequence,
+    at: LeaseSequence,
 }
 
 /// Recent changes, keyed by name or by inode.
 #[derive(Debug)]
-pub(super) struct Changed<K>(BTreeMap<K, Change>);
+pub(super) struct ChangeMap<K>(BTreeMap<K, ChangeRecord>);
 
-impl<K> Default for Changed<K> {
+impl<K> Default for ChangeMap<K> {
     fn default() -> Self {
-        Changed(BTreeMap::new())
+        ChangeMap(BTreeMap::new())
     }
 }
 
-impl<K: Ord> Changed<K> {
-    pub fn begin(&mut self, key: K, at: Sequence) {
+impl<K: Ord> ChangeMap<K> {
+    pub fn begin(&mut self, key: K, at: LeaseSequence) {
         let change = self.0.entry(key).or_default();
         change.writes += 1;
         change.at = at;
     }
 
     /// Ends the write that started at `began`. Returns whether no other change overlapped it.
-    pub fn end(&mut self, key: &K, began: Sequence, at: Sequence) -> bool {
+    pub fn end(&mut self, key: &K, began: LeaseSequence, at: LeaseSequence) -> bool {
         let Some(change) = self.0.get_mut(key) else { return false };
         let was_alone = change.writes == 1 && change.at == began;
         change.writes = change.writes.saturating_sub(1);
@@ -49,7 +49,7 @@ impl<K: Ord> Changed<K> {
         was_alone
     }
 
-    pub fn note(&mut self, key: K, at: Sequence) {
+    pub fn note(&mut self, key: K, at: LeaseSequence) {
         self.0.entry(key).or_default().at = at;
     }
 
@@ -58,7 +58,7 @@ impl<K: Ord> Changed<K> {
     }
 
     /// Returns whether a read that was sent at `asked` has seen all of this client's changes to `key`.
-    pub fn is_as_asked(&self, key: &K, asked: Sequence) -> bool {
+    pub fn is_as_asked(&self, key: &K, asked: LeaseSequence) -> bool {
         self.0.get(key).is_none_or(|change| change.is_before(asked))
     }
 
@@ -67,16 +67,16 @@ impl<K: Ord> Changed<K> {
     }
 }
 
-impl Change {
-    fn is_before(&self, asked: Sequence) -> bool {
+impl ChangeRecord {
+    fn is_before(&self, asked: LeaseSequence) -> bool {
         self.writes == 0 && self.at < asked
     }
 }
 
-impl Changed<Place> {
+impl ChangeMap<Place> {
     /// Returns the names in `directory` after `after` whose changes a read sent at `asked` may have missed,
     /// in order.
-    pub fn since(&self, directory: InodeId, after: &Bytes, asked: Sequence) -> Vec<Bytes> {
+    pub fn since(&self, directory: InodeId, after: &Bytes, asked: LeaseSequence) -> Vec<Bytes> {
         let of_directory =
             self.0.range((directory, after.clone())..).take_while(|((of, _), _)| *of == directory);
         let changed = of_directory.filter(|((_, name), change)| name != after && !change.is_before(asked));
@@ -85,24 +85,24 @@ impl Changed<Place> {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Changes {
-    last: Sequence,
+pub(super) struct SharedHoldChanges {
+    last: LeaseSequence,
     /// Changes before this sequence have been forgotten.
-    floor: Sequence,
+    floor: LeaseSequence,
     count: usize,
-    pub names: Changed<Place>,
-    pub attributes: Changed<InodeId>,
-    pub recalls: Changed<InodeId>,
+    pub names: ChangeMap<Place>,
+    pub attributes: ChangeMap<InodeId>,
+    pub recalls: ChangeMap<InodeId>,
 }
 
-impl Changes {
-    pub fn advance(&mut self) -> Sequence {
+impl SharedHoldChanges {
+    pub fn advance(&mut self) -> LeaseSequence {
         self.last.0 += 1;
         self.last
     }
 
     /// Returns the sequence for `count` new changes.
-    pub fn add(&mut self, count: usize) -> Sequence {
+    pub fn add(&mut self, count: usize) -> LeaseSequence {
         self.count += count;
         if self.count > REMEMBERED_MAX {
             self.forget_ended();
@@ -119,7 +119,7 @@ impl Changes {
     }
 
     /// Returns whether all changes since `asked` are still remembered.
-    pub fn reach_back_to(&self, asked: Sequence) -> bool {
+    pub fn reach_back_to(&self, asked: LeaseSequence) -> bool {
         self.floor < asked
     }
 }

@@ -14,7 +14,7 @@ use eggs_proto::lease::{READER_HOLDS_MAX, SHARE_MAX};
 use eggs_proto::pb::shard_request::Op;
 use eggs_proto::{InodeId, Message, ShardId, pb};
 
-use super::changes::{Changes, Place, Sequence};
+use super::changes::{LeaseSequence, Place, SharedHoldChanges};
 
 /// Approximate memory use of a cached directory (`DIRECTORY_BYTES`) and of a cached name (`NAME_BYTES`),
 /// excluding the bytes of names and attributes.
@@ -35,19 +35,19 @@ const LISTED_MAX: usize = 1 << 18;
 const NEIGHBOURS: usize = 32;
 /// Maximum number of directories that wait for a page, that wait for a hold, or whose rejected hold is
 /// remembered.
-const WISHES_MAX: usize = 1024;
+const PREFETCHES_MAX: usize = 1024;
 /// How long no background request is made for a directory after a hold on it was rejected.
 const REFUSED_FOR: Duration = Duration::from_secs(2);
 
 /// Attributes stored as an encoded entry, which takes a quarter of the size of the struct and keeps no
 /// network buffer alive.
 #[derive(Debug, Clone)]
-pub(super) struct Packed(Box<[u8]>);
+pub(super) struct PackedAttributes(Box<[u8]>);
 
-impl Packed {
-    pub fn new(attributes: &pb::Attributes) -> Packed {
+impl PackedAttributes {
+    pub fn new(attributes: &pb::Attributes) -> PackedAttributes {
         let entry = pb::Entry { attributes: Some(attributes.clone()), ..Default::default() };
-        Packed(entry.encode_to_vec().into())
+        PackedAttributes(entry.encode_to_vec().into())
     }
 
     pub fn unpack(&self) -> Option<pb::Attributes> {
@@ -60,64 +60,69 @@ impl Packed {
 }
 
 #[derive(Debug, Clone)]
-pub(super) enum Name {
+pub(super) enum SharedName {
     Unknown,
     Absent,
-    Present(Edge),
+    Present(SharedEdge),
 }
 
 #[derive(Debug, Clone, Default)]
-pub(super) struct Edge {
+pub(super) struct SharedEdge {
     pub target: InodeId,
     pub created_at: u64,
     /// Whether the edge came from a listing. `placeholder` and `came_from` are only known if it did.
     pub is_listed: bool,
     pub placeholder: bool,
     pub came_from: Option<Box<pb::OtherName>>,
-    pub at_key: Option<Box<AtKey>>,
+    pub at_key: Option<Box<EdgeVersionInfo>>,
     /// Whether the attributes that came with the edge cannot be cached, in which case another page would not
     /// help.
     pub is_homeless: bool,
     /// The attributes of the target, if it is a file or link whose home is this directory.
-    pub attributes: Option<Packed>,
+    pub attributes: Option<PackedAttributes>,
 }
 
 /// The version information of an edge. Most edges have none.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(super) struct AtKey {
+pub(super) struct EdgeVersionInfo {
     pub version: Option<pb::VersionState>,
     pub key_state: Option<pb::KeyState>,
     /// The edge's dropped intervals, which only listings report.
     pub dropped: Vec<pb::Interval>,
 }
 
-impl AtKey {
-    pub fn if_set(self) -> Option<Box<AtKey>> {
-        (self != AtKey::default()).then(|| Box::new(self))
+impl EdgeVersionInfo {
+    pub fn if_set(self) -> Option<Box<EdgeVersionInfo>> {
+        (self != EdgeVersionInfo::default()).then(|| Box::new(self))
     }
 }
 
-impl Name {
+impl SharedName {
     fn bytes(&self, name: &Bytes) -> usize {
-        let Name::Present(edge) = self else { return NAME_BYTES + name.len() };
+        let SharedName::Present(edge) = self else { return NAME_BYTES + name.len() };
         let came_from =
             edge.came_from.as_ref().map_or(0, |other| size_of::<pb::OtherName>() + other.name.len());
-        let at_key = edge.at_key.as_ref().map_or(0, |it| size_of::<AtKey>() + size_of_val(&it.dropped[..]));
-        NAME_BYTES + name.len() + came_from + at_key + edge.attributes.as_ref().map_or(0, Packed::bytes)
+        let at_key =
+            edge.at_key.as_ref().map_or(0, |it| size_of::<EdgeVersionInfo>() + size_of_val(&it.dropped[..]));
+        NAME_BYTES
+            + name.len()
+            + came_from
+            + at_key
+            + edge.attributes.as_ref().map_or(0, PackedAttributes::bytes)
     }
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Directory {
+pub(super) struct SharedDirectory {
     /// The sequence at which the hold was granted.
-    pub since: Sequence,
+    pub since: LeaseSequence,
     pub used_at: Duration,
-    pub names: BTreeMap<Bytes, Name>,
+    pub names: BTreeMap<Bytes, SharedName>,
     /// The last name that has been listed. Up to this name, or everywhere if `is_whole` is set, a name
     /// without a cache entry does not exist.
     pub listed_until: Bytes,
     pub is_whole: bool,
-    pub attributes: Option<Packed>,
+    pub attributes: Option<PackedAttributes>,
     /// The directory's own policies. Writes that change them recall the directory, so they stay valid when
     /// the attributes are invalidated.
     pub policies: Option<pb::Policies>,
@@ -125,31 +130,31 @@ pub(super) struct Directory {
     misses: u32,
 }
 
-impl Directory {
+impl SharedDirectory {
     pub fn is_listed(&self, name: &Bytes) -> bool {
         self.is_whole || *name <= self.listed_until
     }
 
-    pub fn name(&self, name: &Bytes) -> &Name {
+    pub fn name(&self, name: &Bytes) -> &SharedName {
         match self.names.get(name) {
             Some(known) => known,
-            None if self.is_listed(name) => &Name::Absent,
-            None => &Name::Unknown,
+            None if self.is_listed(name) => &SharedName::Absent,
+            None => &SharedName::Unknown,
         }
     }
 
-    pub fn after(&self, name: &Bytes) -> impl Iterator<Item = (&Bytes, &Name)> + use<'_> {
+    pub fn after(&self, name: &Bytes) -> impl Iterator<Item = (&Bytes, &SharedName)> + use<'_> {
         self.names.range::<Bytes, _>((Bound::Excluded(name), Bound::Unbounded))
     }
 }
 
 #[derive(Debug)]
-pub(super) struct Known {
+pub(super) struct SharedNameCache {
     pub shard: ShardId,
-    pub directories: BTreeMap<InodeId, Directory>,
+    pub directories: BTreeMap<InodeId, SharedDirectory>,
     /// Index from each file with a cached edge to its name.
     pub files: BTreeMap<InodeId, Place>,
-    pub changes: Changes,
+    pub changes: SharedHoldChanges,
     /// Sum of `bytes` over all directories.
     bytes: usize,
     /// Directories that are no longer wanted, which the leader should recall.
@@ -162,13 +167,13 @@ pub(super) struct Known {
     refused_until: BTreeMap<InodeId, Duration>,
 }
 
-impl Known {
-    pub fn new(shard: ShardId) -> Known {
-        Known {
+impl SharedNameCache {
+    pub fn new(shard: ShardId) -> SharedNameCache {
+        SharedNameCache {
             shard,
             directories: BTreeMap::new(),
             files: BTreeMap::new(),
-            changes: Changes::default(),
+            changes: SharedHoldChanges::default(),
             bytes: 0,
             unwanted: BTreeSet::new(),
             wanted_pages: BTreeMap::new(),
@@ -186,7 +191,8 @@ impl Known {
             return;
         }
         let since = self.changes.advance();
-        let directory = Directory { since, used_at: now, bytes: DIRECTORY_BYTES, ..Directory::default() };
+        let directory =
+            SharedDirectory { since, used_at: now, bytes: DIRECTORY_BYTES, ..SharedDirectory::default() };
         self.directories.insert(inode, directory);
         self.bytes += DIRECTORY_BYTES;
         self.unwanted.remove(&inode);
@@ -194,7 +200,7 @@ impl Known {
     }
 
     pub fn refuse(&mut self, inode: InodeId, now: Duration) {
-        if self.refused_until.len() >= WISHES_MAX {
+        if self.refused_until.len() >= PREFETCHES_MAX {
             self.refused_until.clear();
         }
         self.refused_until.insert(inode, now + REFUSED_FOR);
@@ -231,11 +237,11 @@ impl Known {
     pub fn drop_all(&mut self) {
         let mut changes = std::mem::take(&mut self.changes);
         changes.forget_ended();
-        *self = Known { changes, ..Known::new(self.shard) };
+        *self = SharedNameCache { changes, ..SharedNameCache::new(self.shard) };
     }
 
-    fn unindex(&mut self, directory: InodeId, name: &Bytes, known: &Name) {
-        if let Name::Present(edge) = known
+    fn unindex(&mut self, directory: InodeId, name: &Bytes, known: &SharedName) {
+        if let SharedName::Present(edge) = known
             && self.files.get(&edge.target).is_some_and(|place| place.0 == directory && place.1 == *name)
         {
             self.files.remove(&edge.target);
@@ -243,14 +249,14 @@ impl Known {
     }
 
     /// Sets the cached state of a name, if its directory is held.
-    pub fn set(&mut self, inode: InodeId, name: &Bytes, new: Name) {
+    pub fn set(&mut self, inode: InodeId, name: &Bytes, new: SharedName) {
         let Some(directory) = self.directories.get_mut(&inode) else { return };
         let old = directory.names.remove_entry(name);
         let freed = old.as_ref().map_or(0, |(name, old)| old.bytes(name));
         let (needs_entry, file) = match &new {
-            Name::Unknown => (directory.is_listed(name), None),
-            Name::Absent => (!directory.is_listed(name), None),
-            Name::Present(edge) => (true, Some(edge.target)),
+            SharedName::Unknown => (directory.is_listed(name), None),
+            SharedName::Absent => (!directory.is_listed(name), None),
+            SharedName::Present(edge) => (true, Some(edge.target)),
         };
         let added = if needs_entry { new.bytes(name) } else { 0 };
         directory.bytes = directory.bytes + added - freed;
@@ -268,27 +274,27 @@ impl Known {
         }
     }
 
-    pub fn edge(&self, inode: InodeId, name: &Bytes) -> Option<&Edge> {
+    pub fn edge(&self, inode: InodeId, name: &Bytes) -> Option<&SharedEdge> {
         match self.directories.get(&inode)?.names.get(name)? {
-            Name::Present(edge) => Some(edge),
-            Name::Absent | Name::Unknown => None,
+            SharedName::Present(edge) => Some(edge),
+            SharedName::Absent | SharedName::Unknown => None,
         }
     }
 
     /// Sets the attributes of a held directory, or of a file whose name is cached.
-    pub fn set_attributes(&mut self, inode: InodeId, new: Option<Packed>) {
+    pub fn set_attributes(&mut self, inode: InodeId, new: Option<PackedAttributes>) {
         let (home, name) = match self.files.get(&inode) {
             Some((directory, name)) => (*directory, Some(name)),
             None => (inode, None),
         };
         let Some(directory) = self.directories.get_mut(&home) else { return };
         let kept = match name.map(|name| directory.names.get_mut(name)) {
-            Some(Some(Name::Present(edge))) => &mut edge.attributes,
+            Some(Some(SharedName::Present(edge))) => &mut edge.attributes,
             Some(_) => return,
             None => &mut directory.attributes,
         };
-        let added = new.as_ref().map_or(0, Packed::bytes);
-        let freed = std::mem::replace(kept, new).as_ref().map_or(0, Packed::bytes);
+        let added = new.as_ref().map_or(0, PackedAttributes::bytes);
+        let freed = std::mem::replace(kept, new).as_ref().map_or(0, PackedAttributes::bytes);
         directory.bytes = directory.bytes + added - freed;
         self.bytes = self.bytes + added - freed;
     }
@@ -323,7 +329,7 @@ impl Known {
     }
 
     pub fn want_hold(&mut self, inode: InodeId) {
-        if self.lacks_hold(inode) && self.wanted_holds.len() < WISHES_MAX {
+        if self.lacks_hold(inode) && self.wanted_holds.len() < PREFETCHES_MAX {
             self.wanted_holds.insert(inode);
         }
     }
@@ -339,41 +345,41 @@ impl Known {
         directory.misses = 0;
         // A walk that only passes through a directory does not return the directory's own policies, so
         // request them.
-        if directory.policies.is_none() && self.wanted_holds.len() < WISHES_MAX {
+        if directory.policies.is_none() && self.wanted_holds.len() < PREFETCHES_MAX {
             self.wanted_holds.insert(inode);
         }
         let Some(directory) = self.directories.get(&inode) else { return };
         let (is_worth_it, after) = if directory.is_listed(name) {
             let unknown =
-                directory.after(name).take(NEIGHBOURS).filter(|(_, known)| self.page_would_tell(known));
+                directory.after(name).take(NEIGHBOURS).filter(|(_, known)| self.page_would_help(known));
             let before = directory.names.range::<Bytes, _>(..name).next_back();
             let after = before.map(|(before, _)| before.clone()).unwrap_or_default();
             (unknown.count() >= MISSES_FOR_A_PAGE as usize, Some(after))
         } else {
             (directory.names.len() < LISTED_MAX, None)
         };
-        if is_worth_it && self.wanted_pages.len() < WISHES_MAX {
+        if is_worth_it && self.wanted_pages.len() < PREFETCHES_MAX {
             self.wanted_pages.insert(inode, after);
         }
     }
 
-    fn page_would_tell(&self, known: &Name) -> bool {
+    fn page_would_help(&self, known: &SharedName) -> bool {
         match known {
-            Name::Unknown => true,
-            Name::Absent => false,
-            Name::Present(Edge { target, is_homeless, attributes, .. }) => {
+            SharedName::Unknown => true,
+            SharedName::Absent => false,
+            SharedName::Present(SharedEdge { target, is_homeless, attributes, .. }) => {
                 attributes.is_none() && !is_homeless && target.shard() == self.shard && !target.is_directory()
             }
         }
     }
 
-    pub fn has_wishes(&self) -> bool {
+    pub fn has_prefetches(&self) -> bool {
         !self.wanted_pages.is_empty() || !self.wanted_holds.is_empty()
     }
 
     /// Returns the next background read to send. Pages come first, because programs are looking up their
     /// names.
-    pub fn next_wish(&mut self, now: Duration) -> Option<Op> {
+    pub fn next_prefetch(&mut self, now: Duration) -> Option<Op> {
         while let Some((inode, after)) = self.wanted_pages.pop_first() {
             let Some(directory) = self.directories.get(&inode) else { continue };
             let (after_name, limit) = match after {

@@ -8,32 +8,32 @@ use eggs_proto::pb::shard_reply::Result as Reply;
 use eggs_proto::pb::shard_request::Op;
 use eggs_proto::{InodeId, ServiceError, ShardError, pb};
 
-use super::Asked;
+use super::InFlightRead;
 use super::answer::is_plain;
-use super::changes::Sequence;
-use super::known::{AtKey, Edge, Known, Name, Packed};
+use super::changes::LeaseSequence;
+use super::known::{EdgeVersionInfo, PackedAttributes, SharedEdge, SharedName, SharedNameCache};
 
 /// Context of a read whose reply has arrived.
-struct Sight {
-    asked: Sequence,
+struct ReplyContext {
+    asked: LeaseSequence,
     /// The directories whose holds were granted with the reply and have not been recalled since.
     granted: Vec<InodeId>,
 }
 
 /// A page of a listing, with the names that follow `after`.
-struct Page<'a> {
+struct ListedPage<'a> {
     directory: InodeId,
     after: &'a Bytes,
     entries: &'a [pb::Entry],
     more: bool,
 }
 
-impl Known {
-    pub fn learn(&mut self, asked: &Asked, granted: &[u64], op: &Op, reply: &Reply, now: Duration) {
+impl SharedNameCache {
+    pub fn learn(&mut self, asked: &InFlightRead, granted: &[u64], op: &Op, reply: &Reply, now: Duration) {
         if !self.changes.reach_back_to(asked.sequence) {
             return;
         }
-        let mut sight = Sight { asked: asked.sequence, granted: Vec::new() };
+        let mut sight = ReplyContext { asked: asked.sequence, granted: Vec::new() };
         for &wanted in asked.share.iter().flat_map(|share| &share.directories) {
             let directory = InodeId(wanted);
             if granted.contains(&wanted) && self.changes.recalls.is_as_asked(&directory, sight.asked) {
@@ -58,12 +58,20 @@ impl Known {
             }
             (Op::List(list), Reply::List(reply)) if list.prefix.is_empty() && list.only.is_none() => {
                 let directory = InodeId(list.directory);
-                let page =
-                    Page { directory, after: &list.after_name, entries: &reply.entries, more: reply.more };
+                let page = ListedPage {
+                    directory,
+                    after: &list.after_name,
+                    entries: &reply.entries,
+                    more: reply.more,
+                };
                 self.learn_page(&sight, &page);
                 for pb::ListedAhead { directory, entries } in &reply.ahead {
-                    let page =
-                        Page { directory: InodeId(*directory), after: &Bytes::new(), entries, more: false };
+                    let page = ListedPage {
+                        directory: InodeId(*directory),
+                        after: &Bytes::new(),
+                        entries,
+                        more: false,
+                    };
                     self.learn_page(&sight, &page);
                 }
             }
@@ -72,20 +80,20 @@ impl Known {
     }
 
     /// Returns whether the directory has been held continuously since before the shard performed the read.
-    fn has_held(&self, sight: &Sight, inode: InodeId) -> bool {
+    fn has_held(&self, sight: &ReplyContext, inode: InodeId) -> bool {
         self.directories
             .get(&inode)
             .is_some_and(|it| it.since < sight.asked || sight.granted.contains(&inode))
     }
 
-    fn is_current(&self, sight: &Sight, directory: InodeId, name: &Bytes) -> bool {
+    fn is_current(&self, sight: &ReplyContext, directory: InodeId, name: &Bytes) -> bool {
         self.has_held(sight, directory)
             && self.changes.names.is_as_asked(&(directory, name.clone()), sight.asked)
     }
 
     /// Caches the result of a walk. The reply only describes the last edge, and the missing name after it, if
     /// there is one.
-    fn learn_walk(&mut self, sight: &Sight, walk: &pb::Walk, reply: &pb::WalkReply) {
+    fn learn_walk(&mut self, sight: &ReplyContext, walk: &pb::Walk, reply: &pb::WalkReply) {
         if !is_plain(walk) {
             return;
         }
@@ -95,20 +103,24 @@ impl Known {
         let last = consumed.checked_sub(1).and_then(|last| walk.components.get(last));
         let directory = InodeId(reply.directory);
         if let Some(name) = last.filter(|name| self.is_current(sight, directory, name)) {
-            let is_known = |edge: &Edge| edge.target == end && edge.created_at == reply.created_at;
+            let is_known = |edge: &SharedEdge| edge.target == end && edge.created_at == reply.created_at;
             if !self.edge(directory, name).is_some_and(is_known) {
-                let at_key =
-                    AtKey { version: reply.version, key_state: reply.key_state, dropped: Vec::new() }
-                        .if_set();
-                let edge = Edge { target: end, created_at: reply.created_at, at_key, ..Edge::default() };
-                self.set(directory, name, Name::Present(edge));
+                let at_key = EdgeVersionInfo {
+                    version: reply.version,
+                    key_state: reply.key_state,
+                    dropped: Vec::new(),
+                }
+                .if_set();
+                let edge =
+                    SharedEdge { target: end, created_at: reply.created_at, at_key, ..SharedEdge::default() };
+                self.set(directory, name, SharedName::Present(edge));
             }
         }
         let is_missing =
             reply.stopped.as_ref().is_some_and(|error| error.code == ShardError::NotFound.code());
         let missing = walk.components.get(consumed).filter(|_| is_missing);
         if let Some(name) = missing.filter(|name| self.is_current(sight, end, name)) {
-            self.set(end, name, Name::Absent);
+            self.set(end, name, SharedName::Absent);
         }
         // The reply combines the policies of all directories on the path, so it only shows a directory's own
         // policies if the walk entered just one.
@@ -122,7 +134,7 @@ impl Known {
         self.learn_attributes(sight, reply.attributes.as_ref());
     }
 
-    fn learn_page(&mut self, sight: &Sight, page: &Page<'_>) {
+    fn learn_page(&mut self, sight: &ReplyContext, page: &ListedPage<'_>) {
         let inode = page.directory;
         let Some(directory) = self.directories.get(&inode).filter(|_| self.has_held(sight, inode)) else {
             return;
@@ -138,7 +150,8 @@ impl Known {
         let changed = self.changes.names.since(inode, page.after, sight.asked);
         // Names that this client has changed in the meantime keep their cached state. If that state is
         // unknown, the name must not count as absent.
-        let is_unknown = |name: &&Bytes| is_within(name) && matches!(directory.name(name), Name::Unknown);
+        let is_unknown =
+            |name: &&Bytes| is_within(name) && matches!(directory.name(name), SharedName::Unknown);
         let unknown: Vec<Bytes> = changed.iter().filter(is_unknown).cloned().collect();
         let within = directory.after(page.after).map(|(name, _)| name).take_while(|name| is_within(name));
         let absent: Vec<Bytes> = within
@@ -152,28 +165,31 @@ impl Known {
             }
         }
         for name in &unknown {
-            self.set(inode, name, Name::Unknown);
+            self.set(inode, name, SharedName::Unknown);
         }
         for name in &absent {
-            self.set(inode, name, Name::Absent);
+            self.set(inode, name, SharedName::Absent);
         }
         for entry in page.entries.iter().filter(|entry| changed.binary_search(&entry.name).is_err()) {
             self.learn_entry(sight, inode, entry);
         }
     }
 
-    fn learn_entry(&mut self, sight: &Sight, directory: InodeId, entry: &pb::Entry) {
+    fn learn_entry(&mut self, sight: &ReplyContext, directory: InodeId, entry: &pb::Entry) {
         if entry.locked_by != 0 {
-            return self.set(directory, &entry.name, Name::Unknown);
+            return self.set(directory, &entry.name, SharedName::Unknown);
         }
         let target = InodeId(entry.target);
         let known = self.edge(directory, &entry.name).filter(|known| known.target == target);
         let is_homeless = |found: &pb::Attributes| found.home != directory.0;
         let copy =
             |other: &pb::OtherName| pb::OtherName { name: Bytes::copy_from_slice(&other.name), ..*other };
-        let at_key =
-            AtKey { version: entry.version, key_state: entry.key_state, dropped: entry.dropped.clone() };
-        let edge = Edge {
+        let at_key = EdgeVersionInfo {
+            version: entry.version,
+            key_state: entry.key_state,
+            dropped: entry.dropped.clone(),
+        };
+        let edge = SharedEdge {
             target,
             at_key: at_key.if_set(),
             created_at: entry.created_at,
@@ -184,7 +200,7 @@ impl Known {
             attributes: known.and_then(|known| known.attributes.clone()),
         };
         let lacks_attributes = edge.attributes.is_none();
-        self.set(directory, &entry.name, Name::Present(edge));
+        self.set(directory, &entry.name, SharedName::Present(edge));
         if lacks_attributes {
             self.learn_attributes(sight, entry.attributes.as_ref());
         }
@@ -194,7 +210,7 @@ impl Known {
         }
     }
 
-    fn learn_attributes(&mut self, sight: &Sight, found: Option<&pb::Attributes>) {
+    fn learn_attributes(&mut self, sight: &ReplyContext, found: Option<&pb::Attributes>) {
         let Some(found) = found else { return };
         let inode = InodeId(found.inode);
         let home = InodeId(found.home);
@@ -212,7 +228,7 @@ impl Known {
                 .is_some_and(|(directory, name)| *directory == home && self.is_current(sight, home, name)),
         };
         if is_at_home && self.changes.attributes.is_as_asked(&inode, sight.asked) {
-            self.set_attributes(inode, Some(Packed::new(found)));
+            self.set_attributes(inode, Some(PackedAttributes::new(found)));
         }
     }
 }

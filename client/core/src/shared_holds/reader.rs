@@ -8,8 +8,8 @@ use eggs_proto::pb::shard_request::Op;
 use eggs_proto::pb::write_op;
 use eggs_proto::{InodeId, ShardId, pb};
 
-use super::known::Known;
-use super::{Asked, IDLE, Job, Purpose};
+use super::known::SharedNameCache;
+use super::{IDLE, InFlightRead, Job, SharedJobPurpose};
 
 /// Delay before the next renewal if the last one failed, or if the leader had no capacity to keep it waiting.
 const PAUSE: Duration = Duration::from_millis(250);
@@ -18,7 +18,7 @@ const PAUSE: Duration = Duration::from_millis(250);
 const TRUST_TO_SPARE: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
-pub(super) struct Reader {
+pub(super) struct ShardReader {
     shard: ShardId,
     pub token: u64,
     lease: Option<u64>,
@@ -36,12 +36,12 @@ pub(super) struct Reader {
     counted_since: Duration,
     /// Whether a background read is in flight.
     pub is_reading: bool,
-    pub known: Known,
+    pub known: SharedNameCache,
 }
 
-impl Reader {
-    pub fn new(shard: ShardId, token: u64, now: Duration) -> Reader {
-        Reader {
+impl ShardReader {
+    pub fn new(shard: ShardId, token: u64, now: Duration) -> ShardReader {
+        ShardReader {
             shard,
             token,
             lease: None,
@@ -53,7 +53,7 @@ impl Reader {
             reads: 0,
             counted_since: now,
             is_reading: false,
-            known: Known::new(shard),
+            known: SharedNameCache::new(shard),
         }
     }
 
@@ -84,17 +84,22 @@ impl Reader {
         if self.is_trusted(now) { self.known.answer(op, now) } else { None }
     }
 
-    pub fn ask(&mut self, op: &Op) -> Option<Asked> {
+    pub fn ask(&mut self, op: &Op) -> Option<InFlightRead> {
         let lease = self.lease().filter(|_| self.session != 0)?;
         let directories = self.known.to_hold(op);
         let share =
             (!directories.is_empty()).then_some(pb::Share { reader: Some(lease), directories, token: 0 });
-        Some(Asked { share, shard: self.shard, token: self.token, sequence: self.known.changes.advance() })
+        Some(InFlightRead {
+            share,
+            shard: self.shard,
+            token: self.token,
+            sequence: self.known.changes.advance(),
+        })
     }
 
     pub fn learn(
         &mut self,
-        asked: &Asked,
+        asked: &InFlightRead,
         op: &Op,
         reply: &Reply,
         shared: Option<&pb::Shared>,
@@ -106,7 +111,7 @@ impl Reader {
     }
 
     pub fn wants_to_read(&self) -> bool {
-        !self.is_reading && self.known.has_wishes()
+        !self.is_reading && self.known.has_prefetches()
     }
 
     /// Returns a background read that lists a directory or takes holds on directories. Only one such read
@@ -115,10 +120,10 @@ impl Reader {
         if self.is_reading {
             return None;
         }
-        let op = self.known.next_wish(now)?;
+        let op = self.known.next_prefetch(now)?;
         let asked = self.ask(&op)?;
         self.is_reading = true;
-        Some(Job { shard: self.shard, op, gives_up_holds: false, purpose: Purpose::Read(asked) })
+        Some(Job { shard: self.shard, op, gives_up_holds: false, purpose: SharedJobPurpose::Read(asked) })
     }
 
     /// Returns a job that takes or renews the lease, if one is due.
@@ -130,7 +135,7 @@ impl Reader {
             return Some(Job::write(
                 self.shard,
                 write_op::Op::TakeReaderLease(take),
-                Purpose::Take { token },
+                SharedJobPurpose::Take { token },
             ));
         };
         let may_wait = self.is_trusted(now + AWAIT_RECALL_MAX + TRUST_TO_SPARE);
@@ -145,7 +150,7 @@ impl Reader {
             shard: self.shard,
             op: Op::AwaitRecall(renewal),
             gives_up_holds: self.was_recalled,
-            purpose: Purpose::Renew { token, sent: now },
+            purpose: SharedJobPurpose::Renew { token, sent: now },
         })
     }
 

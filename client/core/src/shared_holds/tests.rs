@@ -48,7 +48,7 @@ fn done() -> Vec<pb::WriteResult> {
 }
 
 struct World {
-    holds: SharedHolds,
+    holds: SharedHoldCache,
     now: Duration,
     names: BTreeMap<Bytes, InodeId>,
     session: u64,
@@ -62,7 +62,7 @@ impl World {
     /// Creates a directory with the names `0..count`, and a reader that has a lease.
     fn new(count: u64) -> World {
         let mut world = World {
-            holds: SharedHolds::new("test".to_owned(), 7).with_limits(1, BYTES_MAX),
+            holds: SharedHoldCache::new("test".to_owned(), 7).with_limits(1, BYTES_MAX),
             now: Duration::from_secs(100),
             names: (0..count).map(|n| (name(n), file(n))).collect(),
             session: 1,
@@ -127,12 +127,12 @@ impl World {
         let mut jobs = self.holds.jobs(self.now);
         while let Some(job) = jobs.pop() {
             match (&job.purpose, &job.op) {
-                (Purpose::Take { .. }, _) => {
+                (SharedJobPurpose::Take { .. }, _) => {
                     let lease = write_result::Result::Lease(pb::LeaseReply { lease: 5, ends_at: 0 });
                     let reply = Reply::Write(pb::WriteReply { results: written(lease) });
                     self.holds.done(&job, Some(&reply), None, self.now);
                 }
-                (Purpose::End, _) => {
+                (SharedJobPurpose::End, _) => {
                     self.ended += 1;
                     self.holds.done(&job, None, None, self.now);
                 }
@@ -181,7 +181,7 @@ impl World {
 }
 
 #[test]
-fn names_in_random_order_cost_a_few_requests_for_a_page() {
+fn lookups_in_random_order_need_few_requests_per_page() {
     let mut world = World::new(3000);
     for n in 0..4000 {
         world.read(&walk(n * 1531 % 4000));
@@ -191,7 +191,7 @@ fn names_in_random_order_cost_a_few_requests_for_a_page() {
 }
 
 #[test]
-fn an_own_write_forgets_only_its_name() {
+fn own_write_invalidates_only_its_name() {
     let mut world = World::new(10);
     assert!(!world.read(&list()) && !world.read(&walk(0)));
     let writing = world.holds.begin_write(SHARD, &mut unlink(4)).unwrap();
@@ -202,7 +202,7 @@ fn an_own_write_forgets_only_its_name() {
 }
 
 #[test]
-fn a_reply_that_a_write_or_a_recall_has_overtaken_is_not_kept() {
+fn reply_overtaken_by_write_or_recall_is_not_cached() {
     for op in [walk(4), list()] {
         let mut world = World::new(10);
         world.send(&op, |world| world.remove(4));
@@ -221,7 +221,7 @@ fn a_reply_that_a_write_or_a_recall_has_overtaken_is_not_kept() {
 }
 
 #[test]
-fn nothing_is_answered_without_trust_or_from_before_a_new_leader() {
+fn cache_is_not_used_after_trust_expires_or_leader_changes() {
     let mut world = World::new(10);
     assert!(!world.read(&walk(1)) && world.read(&walk(1)));
     assert!(world.holds.answer(SHARD, &walk(1), world.now + READER_TRUST).is_none());
@@ -232,7 +232,7 @@ fn nothing_is_answered_without_trust_or_from_before_a_new_leader() {
 }
 
 #[test]
-fn a_lease_ends_after_a_write_without_an_answer_and_when_it_is_not_used() {
+fn lease_ends_after_unanswered_write_or_when_idle() {
     let mut world = World::new(10);
     let writing = world.holds.begin_write(SHARD, &mut unlink(4)).unwrap();
     world.holds.end_write(writing, None);
@@ -246,7 +246,7 @@ fn a_lease_ends_after_a_write_without_an_answer_and_when_it_is_not_used() {
 }
 
 #[test]
-fn a_directory_that_does_not_fit_is_given_back() {
+fn directory_too_large_for_the_cache_is_released() {
     let mut world = World::new(1000);
     world.holds.bytes_max = 100_000;
     assert!(!world.read(&list()));

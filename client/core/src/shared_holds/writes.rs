@@ -8,13 +8,13 @@ use eggs_proto::pb::write_op::Op;
 use eggs_proto::pb::write_result;
 use eggs_proto::{InodeId, pb};
 
-use super::changes::{Place, Sequence};
-use super::known::{Known, Name};
+use super::changes::{LeaseSequence, Place};
+use super::known::{SharedName, SharedNameCache};
 
 /// Something that an operation may change. The inodes that gained or lost a name are only known from the
 /// operation's result.
 #[derive(Debug)]
-pub(super) enum Touch {
+pub(super) enum WriteEffect {
     /// A name, and the attributes of its directory.
     Name(Place),
     /// Like `Name`, but the name is known to be absent if the operation succeeds.
@@ -25,16 +25,16 @@ pub(super) enum Touch {
 }
 
 /// Returns what `op` may change, or `None` if that is unknown.
-pub(super) fn touches(op: &Op) -> Option<Vec<Touch>> {
-    let name = |directory: u64, name: &Bytes| Touch::Name((InodeId(directory), name.clone()));
-    let removal = |directory: u64, name: &Bytes| Touch::Removal((InodeId(directory), name.clone()));
-    let attributes = |inode: u64| Touch::Attributes(InodeId(inode));
+pub(super) fn touches(op: &Op) -> Option<Vec<WriteEffect>> {
+    let name = |directory: u64, name: &Bytes| WriteEffect::Name((InodeId(directory), name.clone()));
+    let removal = |directory: u64, name: &Bytes| WriteEffect::Removal((InodeId(directory), name.clone()));
+    let attributes = |inode: u64| WriteEffect::Attributes(InodeId(inode));
     Some(match op {
         Op::PutSmall(op) => vec![name(op.directory, &op.name), attributes(op.expected)],
         Op::LinkEden(op) => vec![name(op.directory, &op.name), attributes(op.expected)],
         Op::Unlink(op) => vec![removal(op.directory, &op.name)],
         Op::LocalMkdir(op) => vec![name(op.parent, op.names.first()?)],
-        Op::LocalRmdir(op) => vec![removal(op.parent, &op.name), Touch::Directory(InodeId(op.target))],
+        Op::LocalRmdir(op) => vec![removal(op.parent, &op.name), WriteEffect::Directory(InodeId(op.target))],
         // The new name comes second, because it may be the same as the old name.
         Op::Rename(op) => vec![removal(op.directory, &op.old_name), name(op.directory, &op.new_name)],
         Op::LocalMove(op) => {
@@ -67,29 +67,29 @@ pub(super) fn touches(op: &Op) -> Option<Vec<Touch>> {
 }
 
 /// Returns the distinct names and inodes that a write may change.
-fn touched(touches: &[Vec<Touch>]) -> (BTreeSet<&Place>, BTreeSet<InodeId>) {
+fn touched(touches: &[Vec<WriteEffect>]) -> (BTreeSet<&Place>, BTreeSet<InodeId>) {
     let mut names = BTreeSet::new();
     let mut inodes = BTreeSet::new();
     for touch in touches.iter().flatten() {
         match touch {
-            Touch::Name(place) | Touch::Removal(place) => {
+            WriteEffect::Name(place) | WriteEffect::Removal(place) => {
                 names.insert(place);
                 inodes.insert(place.0);
             }
-            Touch::Attributes(inode) | Touch::Directory(inode) => _ = inodes.insert(*inode),
+            WriteEffect::Attributes(inode) | WriteEffect::Directory(inode) => _ = inodes.insert(*inode),
         }
     }
     inodes.remove(&InodeId::NULL);
     (names, inodes)
 }
 
-impl Known {
-    pub fn begin_write(&mut self, touches: &[Vec<Touch>]) -> Sequence {
+impl SharedNameCache {
+    pub fn begin_write(&mut self, touches: &[Vec<WriteEffect>]) -> LeaseSequence {
         let (names, inodes) = touched(touches);
         let began = self.changes.add(names.len() + inodes.len());
         for place in names {
             self.changes.names.begin(place.clone(), began);
-            self.set(place.0, &place.1, Name::Unknown);
+            self.set(place.0, &place.1, SharedName::Unknown);
         }
         for inode in inodes {
             self.changes.attributes.begin(inode, began);
@@ -98,16 +98,21 @@ impl Known {
         began
     }
 
-    pub fn end_write(&mut self, began: Sequence, touches: &[Vec<Touch>], results: &[pb::WriteResult]) {
+    pub fn end_write(
+        &mut self,
+        began: LeaseSequence,
+        touches: &[Vec<WriteEffect>],
+        results: &[pb::WriteResult],
+    ) {
         let mut is_absent = BTreeMap::new();
         for (touches, result) in touches.iter().zip(results) {
             let is_done = !matches!(result.result, None | Some(write_result::Result::Error(_)));
             for touch in touches {
                 match touch {
-                    Touch::Name(place) => _ = is_absent.insert(place, false),
-                    Touch::Removal(place) => _ = is_absent.insert(place, is_done),
-                    Touch::Directory(directory) if is_done => self.release(*directory),
-                    Touch::Attributes(_) | Touch::Directory(_) => {}
+                    WriteEffect::Name(place) => _ = is_absent.insert(place, false),
+                    WriteEffect::Removal(place) => _ = is_absent.insert(place, is_done),
+                    WriteEffect::Directory(directory) if is_done => self.release(*directory),
+                    WriteEffect::Attributes(_) | WriteEffect::Directory(_) => {}
                 }
             }
             let named = match &result.result {
@@ -124,7 +129,8 @@ impl Known {
             let was_alone = self.changes.names.end(place, began, ended);
             // If the hold was granted after the write began, another client may have created the name since.
             let was_held = self.directories.get(&place.0).is_some_and(|directory| directory.since < began);
-            let known = if is_absent && was_alone && was_held { Name::Absent } else { Name::Unknown };
+            let known =
+                if is_absent && was_alone && was_held { SharedName::Absent } else { SharedName::Unknown };
             self.set(place.0, &place.1, known);
         }
         for inode in touched(touches).1 {

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use eggs_proto::names::other_of_key;
 use eggs_proto::{InodeId, Time, pb};
 
-use super::source::{Source, list_of};
+use super::source::{VersionSource, list_of};
 use super::{
     Bookmark, KeyVersion, Kind, Place, Stack, Stay, Step, VersionId, identity, is_version, number, rank,
 };
@@ -22,7 +22,7 @@ use super::{
 const REREADS_MAX: usize = 2;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Phase {
+enum VersionReadPhase {
     Living,
     FirstPages,
     LivingAgain,
@@ -34,7 +34,7 @@ enum Phase {
 
 /// Which versions the caller wants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Wanted {
+enum WantedVersions {
     All,
     After(VersionId),
     /// The versions below the implied marker with this number. The marker may no longer exist.
@@ -51,18 +51,18 @@ pub struct Reader {
     /// The key's first name, and its second name unless that is too long.
     names: Vec<Bytes>,
     now: Time,
-    phase: Phase,
+    phase: VersionReadPhase,
     rereads: usize,
     /// The entries that currently have one of the names.
     living: Vec<pb::Entry>,
     stays: Vec<Stay>,
-    sources: Vec<Source>,
+    sources: Vec<VersionSource>,
     /// Entries to process before the entries of `sources`.
     next: VecDeque<(InodeId, pb::Entry)>,
     /// Source for the contents of a hard link, which are processed before anything else.
-    anchor: Option<Source>,
+    anchor: Option<VersionSource>,
     stack: Stack,
-    wanted: Wanted,
+    wanted: WantedVersions,
     /// The version that the caller is looking for. Versions between the newest and this one may be skipped.
     sought: Option<InodeId>,
     /// The position in a listing. Only [`Reader::step_in_list`] advances it.
@@ -79,7 +79,11 @@ impl Reader {
         let mut names = second.into_iter().chain([name]).collect::<Vec<_>>();
         names.sort();
         let mut reader = Reader {
-            phase: if place.living.is_some() { Phase::Living } else { Phase::Streaming },
+            phase: if place.living.is_some() {
+                VersionReadPhase::Living
+            } else {
+                VersionReadPhase::Streaming
+            },
             stays: place.stays(),
             next: VecDeque::new(),
             anchor: None,
@@ -90,7 +94,7 @@ impl Reader {
             living: Vec::new(),
             sources: Vec::new(),
             stack: Stack::default(),
-            wanted: Wanted::All,
+            wanted: WantedVersions::All,
             sought: None,
             bookmark: Bookmark::default(),
             oldest: Time::MAX,
@@ -113,8 +117,8 @@ impl Reader {
     #[must_use]
     pub fn after(self, id: VersionId) -> Reader {
         match id {
-            VersionId::Implied(file) => Reader { wanted: Wanted::From(file), ..self },
-            _ => Reader { wanted: Wanted::After(id), ..self.seeking(id) },
+            VersionId::Implied(file) => Reader { wanted: WantedVersions::From(file), ..self },
+            _ => Reader { wanted: WantedVersions::After(id), ..self.seeking(id) },
         }
     }
 
@@ -175,23 +179,25 @@ impl Reader {
     pub fn step(&mut self) -> Step {
         loop {
             match (self.advance(), self.wanted) {
-                (Step::Version(version), Wanted::After(id)) if version.id == id => self.wanted = Wanted::All,
+                (Step::Version(version), WantedVersions::After(id)) if version.id == id => {
+                    self.wanted = WantedVersions::All
+                }
                 // Older versions may have been restored since, so they are not all below this version in the
                 // dead map.
-                (Step::Passed(version), Wanted::After(id))
+                (Step::Passed(version), WantedVersions::After(id))
                     if version.id == id && version.entry.at_key().stands_for == 0 =>
                 {
-                    self.restart(Wanted::Before(version.since()));
+                    self.restart(WantedVersions::Before(version.since()));
                 }
-                (Step::Version(version) | Step::Passed(version), Wanted::From(file)) => {
+                (Step::Version(version) | Step::Passed(version), WantedVersions::From(file)) => {
                     if number(&version.entry) == file {
-                        self.restart(Wanted::Before(version.entry.version_since().next()));
+                        self.restart(WantedVersions::Before(version.entry.version_since().next()));
                     }
                 }
-                (Step::End, Wanted::From(_)) => self.restart(Wanted::Before(Time::MAX)),
-                (Step::End, Wanted::After(_)) => self.restart(Wanted::All),
-                (Step::Version(_) | Step::Passed(_), Wanted::After(_)) => {}
-                (Step::Version(version), Wanted::Before(instant))
+                (Step::End, WantedVersions::From(_)) => self.restart(WantedVersions::Before(Time::MAX)),
+                (Step::End, WantedVersions::After(_)) => self.restart(WantedVersions::All),
+                (Step::Version(_) | Step::Passed(_), WantedVersions::After(_)) => {}
+                (Step::Version(version), WantedVersions::Before(instant))
                     if (version.kind == Kind::ImpliedMarker && version.is_latest)
                         || version.since() >= instant => {}
                 (step, _) => return step,
@@ -222,10 +228,10 @@ impl Reader {
         for (source, reply) in asked.zip(replies) {
             source.take(reply, versioned, self.now, &self.bookmark);
         }
-        if self.phase == Phase::FirstPages {
-            self.phase = Phase::LivingAgain;
+        if self.phase == VersionReadPhase::FirstPages {
+            self.phase = VersionReadPhase::LivingAgain;
         } else if has_departed && self.place.living.is_some() {
-            self.phase = Phase::Revived;
+            self.phase = VersionReadPhase::Revived;
         }
     }
 
@@ -336,7 +342,10 @@ impl Reader {
     }
 
     fn reads_living(&self) -> bool {
-        matches!(self.phase, Phase::Living | Phase::LivingAgain | Phase::Revived)
+        matches!(
+            self.phase,
+            VersionReadPhase::Living | VersionReadPhase::LivingAgain | VersionReadPhase::Revived
+        )
     }
 
     fn advance(&mut self) -> Step {
@@ -347,13 +356,13 @@ impl Reader {
             if let Some(step) = self.stack.ready.pop_front() {
                 return step;
             }
-            if let Some(request) = self.anchor.as_ref().and_then(Source::request) {
+            if let Some(request) = self.anchor.as_ref().and_then(VersionSource::request) {
                 return Step::Read(vec![request]);
             }
             if self.push_next() {
                 continue;
             }
-            let requests = self.sources.iter().filter_map(Source::request).collect::<Vec<_>>();
+            let requests = self.sources.iter().filter_map(VersionSource::request).collect::<Vec<_>>();
             if !requests.is_empty() {
                 return Step::Read(requests);
             }
@@ -379,7 +388,7 @@ impl Reader {
             return true;
         }
         let Some((directory, entry)) = self.next.pop_front() else { return false };
-        self.anchor = Source::of_link(directory, &entry)
+        self.anchor = VersionSource::of_link(directory, &entry)
             .filter(|_| self.place.versioned.is_some() && !entry.is_dropped());
         if self.anchor.is_none() {
             self.push(directory, entry);
@@ -388,18 +397,18 @@ impl Reader {
     }
 
     fn take_living(&mut self, entries: Vec<pb::Entry>) {
-        if self.phase == Phase::Revived {
+        if self.phase == VersionReadPhase::Revived {
             return self.take_revived(entries);
         }
         let identity = |entry: &pb::Entry| (entry.target, entry.created_at);
         let has_changed = !entries.iter().map(identity).eq(self.living.iter().map(identity));
         let before = std::mem::replace(&mut self.living, entries);
-        if self.phase == Phase::Living && !self.sources.is_empty() {
-            self.phase = Phase::FirstPages;
-        } else if self.phase == Phase::LivingAgain && has_changed && self.rereads < REREADS_MAX {
+        if self.phase == VersionReadPhase::Living && !self.sources.is_empty() {
+            self.phase = VersionReadPhase::FirstPages;
+        } else if self.phase == VersionReadPhase::LivingAgain && has_changed && self.rereads < REREADS_MAX {
             self.rereads += 1;
             self.rewind_sources();
-            self.phase = Phase::FirstPages;
+            self.phase = VersionReadPhase::FirstPages;
         } else {
             self.begin_stream(before);
         }
@@ -407,7 +416,7 @@ impl Reader {
 
     /// Queues a file that has been restored as the next version, since all versions above it were dropped.
     fn take_revived(&mut self, entries: Vec<pb::Entry>) {
-        self.phase = Phase::Streaming;
+        self.phase = VersionReadPhase::Streaming;
         let is_ahead =
             |entry: &pb::Entry| is_version(None, entry, self.now) && entry.version_since() < self.oldest;
         if let Some((directory, entry)) = self.place.living.zip(entries.into_iter().find(is_ahead)) {
@@ -419,7 +428,7 @@ impl Reader {
     /// Starts streaming versions. `before` is the second-to-last listing of the living map. An entry that was
     /// deleted or replaced after the first pages were read appears only there.
     fn begin_stream(&mut self, mut before: Vec<pb::Entry>) {
-        self.phase = Phase::Streaming;
+        self.phase = VersionReadPhase::Streaming;
         let Some(directory) = self.place.living else { return };
         let dead = self.sources.iter().flat_map(|source| &source.entries);
         before.retain(|old| dead.clone().chain(&self.living).all(|entry| identity(entry) != identity(old)));
@@ -442,11 +451,11 @@ impl Reader {
     fn rewind_sources(&mut self) {
         self.sources.clear();
         for &stay in &self.stays {
-            self.sources.extend(self.names.iter().map(|name| Source::new(stay, name.clone())));
+            self.sources.extend(self.names.iter().map(|name| VersionSource::new(stay, name.clone())));
         }
     }
 
-    fn restart(&mut self, wanted: Wanted) {
+    fn restart(&mut self, wanted: WantedVersions) {
         let name = self.names[0].clone();
         let reader = Reader::new(std::mem::take(&mut self.place), name, self.now);
         *self = Reader { wanted, ..reader.with_stays(std::mem::take(&mut self.stays)) };

@@ -17,7 +17,7 @@ const PAGE_MAX: u32 = 512;
 const LIVING_PAGE: u32 = 4;
 
 #[derive(Debug)]
-pub(super) struct Source {
+pub(super) struct VersionSource {
     pub stay: Stay,
     pub name: Bytes,
     /// Versions and dropped versions, newest first.
@@ -49,9 +49,9 @@ pub(super) fn list_of(directory: InodeId, names: Vec<Bytes>) -> pb::List {
     }
 }
 
-impl Source {
-    pub fn new(stay: Stay, name: Bytes) -> Source {
-        Source {
+impl VersionSource {
+    pub fn new(stay: Stay, name: Bytes) -> VersionSource {
+        VersionSource {
             stay,
             name,
             entries: VecDeque::new(),
@@ -65,11 +65,15 @@ impl Source {
     }
 
     /// Returns a source for the anchor of `link`, or `None` if the entry is not a hard link.
-    pub fn of_link(directory: InodeId, link: &pb::Entry) -> Option<Source> {
+    pub fn of_link(directory: InodeId, link: &pb::Entry) -> Option<VersionSource> {
         let linked = link.attributes.as_ref()?.linked.filter(|_| InodeId(link.target).is_link())?;
         let stay = Stay { time: link.part.unwrap_or(link.life()), ..Stay::always(InodeId(linked.anchor)) };
         let link = Some((directory, link.clone()));
-        Some(Source { link, reads_living: true, ..Source::new(stay, Bytes::from_static(ANCHORED)) })
+        Some(VersionSource {
+            link,
+            reads_living: true,
+            ..VersionSource::new(stay, Bytes::from_static(ANCHORED))
+        })
     }
 
     pub fn needs_page(&self) -> bool {

@@ -379,7 +379,7 @@ fn run(seed: u64) {
 
 #[test]
 #[ignore = "in the full suite"]
-fn a_key_has_the_versions_of_a_plain_stack() {
+fn versions_of_a_key_match_a_simple_stack() {
     (0..200).for_each(run);
 }
 
@@ -392,7 +392,7 @@ fn with_versions(count: usize) -> (Store, Vec<VersionId>) {
 }
 
 #[test]
-fn a_plan_is_refused_if_another_has_changed_what_is_left() {
+fn plan_is_rejected_after_a_concurrent_drop() {
     for (first, second) in [(0, 1), (1, 0)] {
         let (mut store, ids) = with_versions(3);
         let Plan::Drop(late) = store.plan(ids[second]) else { panic!("no plan") };
@@ -433,7 +433,7 @@ fn no_version_is_missed_while_the_key_changes_between_all_requests() {
 }
 
 #[test]
-fn an_old_version_of_a_long_key_takes_few_requests() {
+fn finding_an_old_version_among_many_takes_few_requests() {
     let (mut store, ids) = with_versions(1000);
     assert!(matches!(store.plan(ids[990]), Plan::Drop(_)));
     assert_eq!(store.plan(VersionId::Inode(InodeId(7))), Plan::Missing);
@@ -442,7 +442,7 @@ fn an_old_version_of_a_long_key_takes_few_requests() {
 }
 
 #[test]
-fn a_list_goes_on_in_few_requests_whatever_has_become_of_its_last_version() {
+fn listing_resumes_cheaply_even_if_its_last_version_was_dropped() {
     for (drops, puts) in [(false, false), (true, false), (true, true)] {
         let (mut store, ids) = with_versions(100);
         let mut bookmark = Bookmark::default();
@@ -466,7 +466,7 @@ fn a_list_goes_on_in_few_requests_whatever_has_become_of_its_last_version() {
 }
 
 #[test]
-fn an_id_has_one_spelling() {
+fn version_id_has_one_canonical_form() {
     let inode = InodeId::new(InodeType::File, ShardId(1), 0xab);
     for (id, text) in [
         (VersionId::Null, "null"),

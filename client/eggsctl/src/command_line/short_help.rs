@@ -8,7 +8,7 @@ use std::ffi::OsString;
 use clap::error::ErrorKind;
 use clap::{Arg, Command, CommandFactory as _, Parser as _};
 
-use super::{Cli, HEADINGS};
+use super::{EggsctlCli, HEADINGS};
 
 /// The width of a small terminal.
 const COLUMNS: usize = 80;
@@ -29,8 +29,8 @@ To begin:
 in a line, and has the shared options and the exit codes.";
 
 /// Parses the arguments. As in clap, help is returned as an error.
-pub fn try_parse(arguments: &[OsString]) -> Result<Cli, clap::Error> {
-    Cli::try_parse_from(arguments).map_err(|error| {
+pub fn try_parse(arguments: &[OsString]) -> Result<EggsctlCli, clap::Error> {
+    EggsctlCli::try_parse_from(arguments).map_err(|error| {
         let has_flag = arguments.iter().any(|argument| argument == "-h");
         let is_asked_for = has_flag && error.kind() == ErrorKind::DisplayHelp;
         if is_asked_for || error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
@@ -42,7 +42,7 @@ pub fn try_parse(arguments: &[OsString]) -> Result<Cli, clap::Error> {
 
 /// Returns the command-line definition with shortened help.
 fn shortened() -> Command {
-    let root = Cli::command();
+    let root = EggsctlCli::command();
     let overview = overview(&root);
     let template = format!("{{about}}\n\n{{usage-heading}} {{usage}}\n\n{overview}\n{FOOTER}");
     // `up` gets its own copies of the shared options, so that they are hidden only there.
@@ -102,11 +102,11 @@ mod tests {
     }
 
     #[test]
-    fn every_command_stands_beside_a_heading() {
+    fn every_command_is_listed_under_a_heading() {
         let help = help("eggsctl -h");
         let overview = help.split("\n\n").find(|part| part.starts_with("Start ")).expect("headings");
         let listed: Vec<&str> = overview.lines().flat_map(|line| line[INDENT..].split(' ')).collect();
-        let root = Cli::command();
+        let root = EggsctlCli::command();
         let shown = root.get_subcommands().filter(|command| !command.is_hide_set());
         assert_eq!(listed, shown.map(Command::get_name).collect::<Vec<_>>());
     }
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn up_shows_eight_options_unless_all_are_asked_for() {
+    fn short_help_of_up_shows_eight_options() {
         let short = help("eggsctl up -h");
         assert_eq!(options(&short), 8 + ["--help", "--version"].len(), "{short}");
         for line in ["eggsctl up --help", "eggsctl help up"] {

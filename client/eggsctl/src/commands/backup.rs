@@ -16,10 +16,10 @@ use eggs_trees::times::{self, typed_duration};
 use jiff::tz::TimeZone;
 
 use crate::args::{JsonFlag, SecretArgs};
-use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::context::CommandContext;
+use crate::failure::{CommandFailure, Outcome};
 use crate::output::{size, table};
-use crate::progress::Line;
+use crate::progress::ProgressLine;
 use crate::prompt;
 
 const QUIET_FOR: Duration = Duration::from_secs(60);
@@ -30,7 +30,7 @@ const QUIET_FOR: Duration = Duration::from_secs(60);
 /// can store the backups too, together with the contents of all files, with a lag of about 10 minutes. The
 /// bucket alone is then enough to restore the cluster.
 #[derive(Debug, Args)]
-pub struct Backup {
+pub struct BackupArgs {
     #[command(subcommand)]
     command: BackupCommand,
 }
@@ -41,7 +41,7 @@ enum BackupCommand {
     #[command(visible_aliases = ["ls", "list"])]
     Status(JsonFlag),
     /// Back up to every backup location now, and wait until all are done
-    Now(Common),
+    Now(BackupCommonArgs),
     /// Run a trial restore alongside the running cluster; exit code 1 if the backup fails it
     ///
     /// Rebuilds the metadata from the newest backup in a scratch directory, runs fsck on that copy, and
@@ -61,7 +61,7 @@ enum BackupCommand {
 }
 
 #[derive(Debug, Args)]
-struct Common {
+struct BackupCommonArgs {
     #[command(flatten)]
     json: JsonFlag,
     #[command(flatten)]
@@ -83,7 +83,7 @@ struct BackupAdd {
     #[arg(long)]
     plain: bool,
     #[command(flatten)]
-    common: Common,
+    common: BackupCommonArgs,
 }
 
 #[derive(Debug, Args)]
@@ -92,14 +92,14 @@ struct BackupRm {
     #[arg(long)]
     yes: bool,
     #[command(flatten)]
-    common: Common,
+    common: BackupCommonArgs,
 }
 
-impl Backup {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl BackupArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         match self.command {
             BackupCommand::Status(json) => print(context, &heard_map(context.client().await?).await?, json),
-            BackupCommand::Now(Common { json, secret }) => {
+            BackupCommand::Now(BackupCommonArgs { json, secret }) => {
                 let client = context.admin(&secret).await?;
                 let map = wait(context, client).until_backed_up().await?;
                 print(context, &map, json)
@@ -112,7 +112,7 @@ impl Backup {
 }
 
 impl BackupAdd {
-    async fn run(self, context: &Context) -> Outcome {
+    async fn run(self, context: &CommandContext) -> Outcome {
         let client = context.admin(&self.common.secret).await?;
         let map = heard_map(client).await?;
         let address = self.bucket.to_string();
@@ -140,7 +140,7 @@ impl BackupAdd {
     }
 
     async fn confirm(&self, bucket: &BackupBucket) -> Outcome {
-        let refused = |why: &str| Err(Failure::refused(&self.bucket, why));
+        let refused = |why: &str| Err(CommandFailure::refused(&self.bucket, why));
         if !bucket.is_encrypted && !self.plain {
             return refused(
                 "it is not encrypted, so whoever can read it would get all names and contents: serve a new prefix with \
@@ -164,13 +164,13 @@ impl BackupAdd {
 }
 
 impl BackupRm {
-    async fn run(self, context: &Context) -> Outcome {
+    async fn run(self, context: &CommandContext) -> Outcome {
         let client = context.admin(&self.common.secret).await?;
         let has_bucket =
             client.cluster_map().await?.backup_settings.is_some_and(|settings| settings.bucket.is_some());
         // If there is no bucket, skip the confirmation and let the cluster report the error.
         if has_bucket && !self.is_confirmed().await? {
-            return Err(Failure::refused(
+            return Err(CommandFailure::refused(
                 "",
                 "this deletes all backups in the bucket for good: confirm that with --yes",
             ));
@@ -188,10 +188,10 @@ impl BackupRm {
 
 /// Returns a waiter that reports progress. Without a terminal, a backup of normal duration prints no
 /// progress, so that cron has nothing to mail.
-fn wait<'a>(context: &Context, client: &'a Client) -> Wait<'a> {
+fn wait<'a>(context: &CommandContext, client: &'a Client) -> Wait<'a> {
     let quiet_for = if std::io::stderr().is_terminal() { Duration::ZERO } else { QUIET_FOR };
     let began = Instant::now();
-    let mut line = Line::start();
+    let mut line = ProgressLine::start();
     Wait::new(client, context.global.wait_timeout()).on_progress(move |left| {
         if began.elapsed() >= quiet_for {
             line.say(left);
@@ -200,12 +200,12 @@ fn wait<'a>(context: &Context, client: &'a Client) -> Wait<'a> {
 }
 
 /// Prints the result of a change: `words`, or the new state if JSON was requested.
-async fn report(context: &Context, client: &Client, json: JsonFlag, words: &str) -> Outcome {
+async fn report(context: &CommandContext, client: &Client, json: JsonFlag, words: &str) -> Outcome {
     if json.json { print(context, &client.cluster_map().await?, json) } else { context.out.line(words) }
 }
 
-fn print(context: &Context, map: &pb::ClusterMapReply, json: JsonFlag) -> Outcome {
-    let not_yet = || Failure::refused("", "there are no backups until all hosts are upgraded");
+fn print(context: &CommandContext, map: &pb::ClusterMapReply, json: JsonFlag) -> Outcome {
+    let not_yet = || CommandFailure::refused("", "there are no backups until all hosts are upgraded");
     let backups = Backups::of(map).ok_or_else(not_yet)?;
     if json.json { context.out.json(&backups) } else { context.out.line(text(&backups, &TimeZone::system())) }
 }

@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::args::JsonFlag;
 use crate::build;
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::failure::Outcome;
 use crate::interrupt;
 use crate::output::{size, table};
@@ -24,7 +24,7 @@ use crate::output::{size, table};
 /// after fsync. Reads bypass the page cache for that directory, but not for the cluster's disks. The files
 /// are created in a new directory, which is removed at the end and after Ctrl-C.
 #[derive(Debug, Args)]
-pub struct Bench {
+pub struct BenchArgs {
     /// A directory on this host, such as one in a mount, or eggs:/PATH to measure a directory of the cluster
     /// without a mount
     #[arg(value_name = "DIR", default_value = "eggs:/")]
@@ -53,8 +53,8 @@ fn files(text: &str) -> Result<u32, String> {
 /// A directory as the user typed it, with its benchmark result.
 type Column = (String, eggs_trees::Bench);
 
-impl Bench {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl BenchArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let location = Location::typed(&self.directory)?;
         let stop = CancellationToken::new();
         let options = BenchOptions::new().large_bytes(self.size).files(self.files.into()).stop(stop.clone());

@@ -11,8 +11,8 @@ use serde_json::json;
 
 use crate::args::{self, AtArg, JsonFlag};
 use crate::cache::{CacheArgs, CacheDir};
-use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::context::CommandContext;
+use crate::failure::{CommandFailure, Outcome};
 use crate::output::{count, percent, size, with_path};
 
 /// Show, fill and empty the cache on this host's disk
@@ -21,7 +21,7 @@ use crate::output::{count, percent, size, with_path};
 /// user read from it and add to it. They locate it through EGGS_CACHE_DIR. The cache survives restarts, and
 /// may be deleted at any time.
 #[derive(Debug, Args)]
-pub struct Cache {
+pub struct CacheCommandArgs {
     #[command(subcommand)]
     command: CacheCommand,
 }
@@ -30,17 +30,17 @@ pub struct Cache {
 enum CacheCommand {
     /// Print how full the cache is; with paths, how much of each file is cached
     #[command(visible_alias = "list")]
-    Ls(Files),
+    Ls(CacheFilesArgs),
     /// Create the cache, or change its settings
     Set {
         #[command(flatten)]
         settings: CacheArgs,
         #[command(flatten)]
-        place: Place,
+        place: CacheLocationArgs,
     },
     /// Read files and directories into the cache
     #[command(mut_arg("paths", |paths| paths.required(true)))]
-    Warm(Files),
+    Warm(CacheFilesArgs),
     /// Remove files and directories from the cache, not from the cluster
     #[command(visible_aliases = ["rm", "remove"])]
     Drop {
@@ -48,16 +48,16 @@ enum CacheCommand {
         #[arg(long, required_unless_present = "paths", conflicts_with = "paths")]
         all: bool,
         #[command(flatten)]
-        files: Files,
+        files: CacheFilesArgs,
     },
     /// Remove data that has not been read for a long time, or that exceeds the size limit
-    Prune(Place),
-    Serve(serve::Serve),
-    Token(serve::Token),
+    Prune(CacheLocationArgs),
+    Serve(serve::CacheServeArgs),
+    Token(serve::CacheTokenArgs),
 }
 
 #[derive(Debug, Args)]
-struct Place {
+struct CacheLocationArgs {
     #[command(flatten)]
     directory: CacheDir,
     #[command(flatten)]
@@ -65,22 +65,22 @@ struct Place {
 }
 
 #[derive(Debug, Args)]
-struct Files {
+struct CacheFilesArgs {
     #[command(flatten)]
     at: AtArg,
     #[command(flatten)]
-    place: Place,
+    place: CacheLocationArgs,
     /// Files and directories of the cluster
     #[arg(value_name = "PATH", value_parser = args::path())]
     paths: Vec<ClusterPath>,
 }
 
-impl Cache {
+impl CacheCommandArgs {
     pub fn serves(&self) -> bool {
         matches!(self.command, CacheCommand::Serve(_))
     }
 
-    pub async fn run(self, context: &Context) -> Outcome {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         match self.command {
             CacheCommand::Ls(files) if files.paths.is_empty() => files.place.show(context),
             CacheCommand::Ls(files) => files.visit(context, CacheAction::Look).await,
@@ -103,7 +103,7 @@ impl Cache {
     }
 }
 
-impl Place {
+impl CacheLocationArgs {
     fn cache(&self) -> eggs_client::Cache {
         eggs_client::Cache::existing(self.directory.path())
     }
@@ -115,14 +115,15 @@ impl Place {
     fn checked<T>(&self, result: io::Result<T>) -> Outcome<T> {
         let directory = self.directory.path();
         result.map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound => {
-                Failure::refused(directory.display(), "there is no cache; `eggsctl cache set` creates one")
-            }
-            _ => Failure::io(directory.display(), &error),
+            io::ErrorKind::NotFound => CommandFailure::refused(
+                directory.display(),
+                "there is no cache; `eggsctl cache set` creates one",
+            ),
+            _ => CommandFailure::io(directory.display(), &error),
         })
     }
 
-    fn show(&self, context: &Context) -> Outcome {
+    fn show(&self, context: &CommandContext) -> Outcome {
         let directory = self.directory.path();
         let usage = self.checked(self.cache().usage())?;
         let CacheUsage { size: limit, ttl, flash, used, capacity, .. } = usage;
@@ -149,7 +150,7 @@ impl Place {
             .line(format_args!("keeps {which}, for {} after their last use", times::duration_text(ttl)))
     }
 
-    fn removed(&self, context: &Context, pruned: io::Result<Pruned>) -> Outcome {
+    fn removed(&self, context: &CommandContext, pruned: io::Result<Pruned>) -> Outcome {
         let Pruned { removed_bytes, left_bytes, .. } = self.checked(pruned)?;
         if self.json.json {
             context.out.json(&json!({ "freed_bytes": removed_bytes, "used_bytes": left_bytes }))
@@ -159,8 +160,8 @@ impl Place {
     }
 }
 
-impl Files {
-    async fn visit(&self, context: &Context, action: CacheAction) -> Outcome {
+impl CacheFilesArgs {
+    async fn visit(&self, context: &CommandContext, action: CacheAction) -> Outcome {
         let cache = self.place.cache();
         let json = self.place.json.json;
         let usage = self.place.checked(cache.usage())?;
@@ -183,9 +184,10 @@ impl Files {
         let sum = context.out.summary(trees.progress(&progress).cache(&view, &paths, action).await)?;
         drop(shown);
         if action == CacheAction::Warm && sum.cacheable_bytes > usage.capacity {
-            context
-                .out
-                .refuse(&Failure::refused("", format!("only {} fit into the cache", size(usage.capacity))));
+            context.out.refuse(&CommandFailure::refused(
+                "",
+                format!("only {} fit into the cache", size(usage.capacity)),
+            ));
         } else if action == CacheAction::Warm && sum.cacheable_bytes == 0 && sum.bytes > 0 && !usage.flash {
             context.out.remark("contents on flash are cached only after `eggsctl cache set --cache all`");
         }

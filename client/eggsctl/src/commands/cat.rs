@@ -9,7 +9,7 @@ use tokio::io::AsyncReadExt as _;
 use tokio::sync::OnceCell;
 
 use crate::args::AtArg;
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::failure::Outcome;
 use crate::output::Out;
 use eggs_trees::{About, ClusterPath, glob, sizes};
@@ -21,7 +21,7 @@ const STDIN_BYTES: usize = 256 << 10;
 /// Contents are verified as they are read; missing or damaged blocks are rebuilt from the others. If a file
 /// has lost data, everything before the damage is printed, and the exit code is 1.
 #[derive(Debug, Args)]
-pub struct Cat {
+pub struct CatArgs {
     /// Start at this byte of each file
     #[arg(long, value_name = "BYTES", default_value_t = 0, value_parser = sizes::typed)]
     offset: u64,
@@ -42,8 +42,8 @@ fn source(typed: OsString) -> Result<Source, String> {
     (typed != "-").then(|| crate::args::typed_path(&typed)).transpose()
 }
 
-impl Cat {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl CatArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let out = &context.out;
         // Connect lazily, because reading standard input needs no cluster.
         let view = OnceCell::new();

@@ -17,8 +17,8 @@ use eggs_trees::About;
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::knobs::KnobArgs;
-use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::context::CommandContext;
+use crate::failure::{CommandFailure, Outcome};
 use crate::output::complain;
 
 /// Exit code after an interrupt: 128 + SIGINT, as shells report it.
@@ -30,26 +30,26 @@ const INTERRUPTED: u8 = 130;
 /// of the others with a delay, and can fail. This needs FUSE, but no cluster and no root. When invoked as
 /// chaosfs, this program runs `eggsctl chaos`.
 #[derive(Debug, Args)]
-pub struct Chaos {
+pub struct ChaosArgs {
     #[command(subcommand)]
     command: ChaosCommand,
 }
 
 #[derive(Debug, Subcommand)]
 enum ChaosCommand {
-    Run(run::Run),
-    Replay(run::Replay),
-    Mount(mount::Mount),
-    Umount(Umount),
+    Run(run::ChaosRunArgs),
+    Replay(run::ChaosReplayArgs),
+    Mount(mount::ChaosMountArgs),
+    Umount(ChaosUmountArgs),
     Set(Set),
     Settle(Settle),
-    Demo(Demo),
+    Demo(ChaosDemoArgs),
     #[command(hide = true)]
-    Serve(mount::Serve),
+    Serve(mount::ChaosServeArgs),
 }
 
-impl Chaos {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl ChaosArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         match self.command {
             ChaosCommand::Run(run) => run.run(context),
             ChaosCommand::Replay(replay) => replay.run(context),
@@ -68,7 +68,7 @@ impl Chaos {
 /// A mount that is in use is detached: programs that are using it keep it, but no others can reach it. No
 /// other filesystem is touched.
 #[derive(Debug, Args)]
-struct Umount {
+struct ChaosUmountArgs {
     /// A mountpoint; may be repeated
     #[arg(long = "mount", value_name = "MOUNTPOINT")]
     mountpoints: Vec<PathBuf>,
@@ -77,8 +77,8 @@ struct Umount {
     mount_base: Option<PathBuf>,
 }
 
-impl Umount {
-    fn run(mut self, context: &Context) -> Outcome {
+impl ChaosUmountArgs {
+    fn run(mut self, context: &CommandContext) -> Outcome {
         let base = self.mount_base.or_else(|| variable("MOUNT_BASE").filter(|_| self.mountpoints.is_empty()));
         match base {
             Some(base) => {
@@ -89,7 +89,7 @@ impl Umount {
                 self.mountpoints.extend(found);
             }
             None if self.mountpoints.is_empty() => {
-                return Err(Failure::Usage(
+                return Err(CommandFailure::Usage(
                     "nothing to unmount: give --mount MOUNTPOINT or --mount-base DIR".to_owned(),
                 ));
             }
@@ -98,7 +98,7 @@ impl Umount {
         for mountpoint in &self.mountpoints {
             context.out.note(eggs_chaos::unmount(mountpoint).map_err(refused).map(|was_mounted| {
                 let did = if was_mounted { "unmounted" } else { "nothing is mounted at" };
-                tell(context, format!("{did} {}", mountpoint.display()));
+                print_line(context, format!("{did} {}", mountpoint.display()));
             }))?;
         }
         Ok(())
@@ -120,12 +120,12 @@ struct Set {
 }
 
 impl Set {
-    fn run(self, context: &Context) -> Outcome {
+    fn run(self, context: &CommandContext) -> Outcome {
         self.mountpoints.iter().try_for_each(|path| eggs_chaos::check_mounted(path)).map_err(refused)?;
         let settings = Settings::from(self.knobs);
         for mountpoint in &self.mountpoints {
             let joined = eggs_chaos::set(mountpoint, &settings).map_err(refused)?;
-            tell(context, format!("{}: {}", joined.client, joined.knobs));
+            print_line(context, format!("{}: {}", joined.client, joined.knobs));
         }
         Ok(())
     }
@@ -155,7 +155,7 @@ impl Settle {
 
 /// Demonstrate a race, without any setup
 #[derive(Debug, Args)]
-struct Demo {
+struct ChaosDemoArgs {
     name: DemoName,
     /// Write each client's log to this directory [default: $LOG_DIR]
     #[arg(long, value_name = "DIR")]
@@ -170,7 +170,7 @@ enum DemoName {
     Venv,
 }
 
-impl Demo {
+impl ChaosDemoArgs {
     fn run(self) -> Outcome {
         let demo = match self.name {
             DemoName::Race => eggs_chaos::Demo::Race,
@@ -180,8 +180,8 @@ impl Demo {
         let stop = signals()?;
         match eggs_chaos::demo(demo, log_dir.as_deref(), &|| stop.is_cancelled()) {
             Ok(Verdict::Passed) => Ok(()),
-            Ok(verdict) => Err(Failure::refused("", format!("the demo {verdict}"))),
-            Err(_) if stop.is_cancelled() => Err(Failure::Ended(INTERRUPTED)),
+            Ok(verdict) => Err(CommandFailure::refused("", format!("the demo {verdict}"))),
+            Err(_) if stop.is_cancelled() => Err(CommandFailure::Ended(INTERRUPTED)),
             Err(error) => Err(refused(error)),
         }
     }
@@ -215,13 +215,13 @@ fn variable(name: &str) -> Option<PathBuf> {
     std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from)
 }
 
-fn refused(error: eggs_chaos::Error) -> Failure {
-    Failure::refused("", error)
+fn refused(error: eggs_chaos::Error) -> CommandFailure {
+    CommandFailure::refused("", error)
 }
 
 /// Prints and flushes a line. Errors are ignored, because mounts must be cleaned up even if standard output
 /// is closed.
-fn tell(context: &Context, line: impl std::fmt::Display) {
+fn print_line(context: &CommandContext, line: impl std::fmt::Display) {
     let _ = context.out.line(line).and_then(|()| context.out.flush());
 }
 

@@ -8,12 +8,12 @@ use eggs_trees::{ChecksumOptions, ClusterPath, glob};
 use serde_json::{Value, json};
 
 use crate::args::{AtArg, JsonFlag};
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::failure::Outcome;
 use crate::output::{json_crc, with_path};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
-enum Algorithm {
+enum ChecksumAlgorithmArg {
     /// CRC-32 (ISO-HDLC) as in gzip and zip; known without reading the file
     #[default]
     Crc32,
@@ -30,10 +30,10 @@ enum Algorithm {
 #[command(
     after_help = "Examples:\n  eggsctl checksum /data/f\n  eggsctl checksum -a sha256 /data/f | (cd local/data && sed 's|/data/||' | sha256sum -c)\n  eggsctl checksum -a crc32 --read /data/f"
 )]
-pub struct Checksum {
+pub struct ChecksumArgs {
     /// The kind of checksum
     #[arg(short, long, value_enum, default_value_t)]
-    algorithm: Algorithm,
+    algorithm: ChecksumAlgorithmArg,
     /// Read the file even for a CRC-32
     #[arg(long)]
     read: bool,
@@ -46,14 +46,14 @@ pub struct Checksum {
     paths: Vec<ClusterPath>,
 }
 
-impl Checksum {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl ChecksumArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let view = self.at.view(context, &self.paths).await?;
         let trees = context.trees().await?;
         let options = ChecksumOptions::new().always_read(self.read).algorithm(match self.algorithm {
-            Algorithm::Crc32 => eggs_trees::Algorithm::Crc32,
-            Algorithm::Sha256 => eggs_trees::Algorithm::Sha256,
-            Algorithm::Blake3 => eggs_trees::Algorithm::Blake3,
+            ChecksumAlgorithmArg::Crc32 => eggs_trees::Algorithm::Crc32,
+            ChecksumAlgorithmArg::Sha256 => eggs_trees::Algorithm::Sha256,
+            ChecksumAlgorithmArg::Blake3 => eggs_trees::Algorithm::Blake3,
         });
         let mut documents = Vec::new();
         for path in &glob::expand(&view, &self.paths).await? {

@@ -6,13 +6,13 @@ use eggs_proto::Time;
 use eggs_trees::ClusterPath;
 use eggs_trees::path::behind_links;
 
-use crate::context::{Context, failure};
+use crate::context::{CommandContext, failure};
 use crate::failure::Outcome;
 use crate::modes::octal_mode;
 
 /// Change permissions; links are followed
 #[derive(Debug, Args)]
-pub struct Chmod {
+pub struct ChmodArgs {
     /// Permissions, in octal
     #[arg(value_name = "MODE", value_parser = octal_mode)]
     mode: u32,
@@ -21,8 +21,8 @@ pub struct Chmod {
     paths: Vec<ClusterPath>,
 }
 
-impl Chmod {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl ChmodArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let client = context.client().await?;
         for path in &self.paths {
             context.out.note(self.change(client, path).await)?;

@@ -5,7 +5,7 @@ use std::process::Command;
 use clap::Args;
 use eggs_trees::{ChownOptions, ClusterPath};
 
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::failure::Outcome;
 
 /// Change owners and groups; links are followed, except those that -R finds
@@ -13,7 +13,7 @@ use crate::failure::Outcome;
 /// The cluster stores numeric ids, which mounts show. They are unrelated to the users of `eggsctl user`, and
 /// every writer may change them.
 #[derive(Debug, Args)]
-pub struct Chown {
+pub struct ChownArgs {
     /// Change directories and everything in them
     #[arg(short = 'R', long, visible_short_alias = 'r')]
     recursive: bool,
@@ -25,8 +25,8 @@ pub struct Chown {
     paths: Vec<ClusterPath>,
 }
 
-impl Chown {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl ChownArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let (trees, (uid, gid)) = (context.trees().await?, self.owner);
         let options = ChownOptions::new().uid(uid).gid(gid).recursive(self.recursive);
         for path in &self.paths {

@@ -8,8 +8,8 @@ use eggs_report::view::is_closed;
 use eggs_shuckle_core::hosts;
 
 use crate::args::SecretArgs;
-use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::context::CommandContext;
+use crate::failure::{CommandFailure, Outcome};
 use crate::output::count;
 use crate::prompt;
 
@@ -25,7 +25,7 @@ const SECRET_WAS_SENT: &str = "earlier versions sent the cluster's secret unencr
 ///
 /// The command is rejected until all hosts are upgraded. A closed cluster cannot be opened again.
 #[derive(Debug, Args)]
-pub struct Close {
+pub struct CloseArgs {
     /// Do not ask for confirmation
     #[arg(short, long)]
     yes: bool,
@@ -33,8 +33,8 @@ pub struct Close {
     secret: SecretArgs,
 }
 
-impl Close {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl CloseArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let client = context.admin(&self.secret).await?;
         let map = client.cluster_map().await?;
         if is_closed(&map) {
@@ -48,7 +48,7 @@ impl Close {
                 count(users, "user has a login", "users have a login")
             );
             if !prompt::yes(&question).await? {
-                return Err(Failure::refused("", "not confirmed: the cluster stays open"));
+                return Err(CommandFailure::refused("", "not confirmed: the cluster stays open"));
             }
         }
         client.close_cluster().await?;

@@ -19,8 +19,8 @@ use eggs_trees::{ClusterPath, Moment};
 
 use self::line::{Asked, Kind, asked, words};
 use crate::args::shuckle_address;
-use crate::context::Context;
-use crate::failure::{DONE, Failure, Outcome};
+use crate::context::CommandContext;
+use crate::failure::{CommandFailure, DONE, Outcome};
 
 /// The shell waits for the answer.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -29,21 +29,21 @@ const NAMES_MAX: usize = 1000;
 
 /// Print the names that fit at the end of a command line
 #[derive(Debug, Args)]
-pub struct Complete {
+pub struct CompleteArgs {
     /// The line up to the cursor
     line: String,
     /// The end of it that the shell replaces, if that is not the whole last word
     part: Option<String>,
 }
 
-impl Complete {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl CompleteArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let mut command = (context.command_line)();
         command.build();
-        let asked = asked(&command, &self.line).ok_or(Failure::Reported)?;
+        let asked = asked(&command, &self.line).ok_or(CommandFailure::Reported)?;
         let kept = self.kept();
         let shuckle = shuckle(&asked, context);
-        let (kept, shuckle) = kept.zip(shuckle).ok_or(Failure::Reported)?;
+        let (kept, shuckle) = kept.zip(shuckle).ok_or(CommandFailure::Reported)?;
         let names = names(&asked, shuckle).await;
         context.out.line(if asked.files { "files" } else { "only" })?;
         let words = names.into_iter().map(|name| asked.lead.clone() + &name);
@@ -65,7 +65,7 @@ impl Complete {
 }
 
 /// The registry that the line names, else the one that other commands would ask.
-fn shuckle(asked: &Asked, context: &Context) -> Option<Vec<String>> {
+fn shuckle(asked: &Asked, context: &CommandContext) -> Option<Vec<String>> {
     match &asked.shuckle {
         Some(typed) => typed.split(',').map(|address| shuckle_address(address).ok()).collect(),
         None => Some(context.global.shuckle()),
@@ -197,7 +197,7 @@ mod tests {
     #[test]
     fn the_shell_is_given_what_it_replaces() {
         let kept = |line: &str, part: Option<&str>| {
-            Complete { line: line.to_owned(), part: part.map(str::to_owned) }.kept()
+            CompleteArgs { line: line.to_owned(), part: part.map(str::to_owned) }.kept()
         };
         assert_eq!(kept("eggsctl sync . eggs:/d", None).as_deref(), Some(""));
         assert_eq!(kept("eggsctl sync . eggs:/d", Some("/d")).as_deref(), Some("eggs:"));

@@ -6,7 +6,7 @@
 use clap::{Args, Command};
 use clap_complete::Shell;
 
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::failure::Outcome;
 
 /// Functions that ask for names. In bash and zsh they have the name of the generated function, and call that
@@ -26,14 +26,14 @@ const FISH: &str = include_str!("completions/names.fish");
 /// In bash, zsh and fish paths in the cluster and names of hosts, disks and snapshots are completed too,
 /// while a cluster answers.
 #[derive(Debug, Args)]
-pub struct Completions {
+pub struct CompletionsArgs {
     #[arg(value_enum)]
     shell: Shell,
 }
 
-impl Completions {
+impl CompletionsArgs {
     #[allow(clippy::unused_async)]
-    pub async fn run(self, context: &Context) -> Outcome {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         context.out.bytes(script(self.shell, &(context.command_line)()).as_bytes())
     }
 }
@@ -66,27 +66,29 @@ mod tests {
     use clap::CommandFactory as _;
 
     use super::*;
-    use crate::command_line::Cli;
+    use crate::command_line::EggsctlCli;
 
     #[test]
     fn names_are_asked_for_before_words() {
         for (shell, words) in
             [(Shell::Bash, "complete -F _eggsctl "), (Shell::Zsh, "compdef _eggsctl eggsctl")]
         {
-            let script = script(shell, &Cli::command());
+            let script = script(shell, &EggsctlCli::command());
             for once in ["\n_eggsctl_words() {", "_eggsctl() {", "eggsctl complete -- "] {
                 assert_eq!(script.matches(once).count(), 1, "{shell}: {once}");
             }
             assert!(script.contains(words), "{shell}");
         }
-        assert!(script(Shell::Fish, &Cli::command()).contains("eggsctl complete -- "));
-        assert!(script(Shell::Zsh, &Cli::command()).starts_with("#compdef eggsctl\n"));
+        assert!(script(Shell::Fish, &EggsctlCli::command()).contains("eggsctl complete -- "));
+        assert!(script(Shell::Zsh, &EggsctlCli::command()).starts_with("#compdef eggsctl\n"));
     }
 
     #[test]
     fn what_is_hidden_is_not_offered() {
-        let names: Vec<String> =
-            shown(&Cli::command()).get_subcommands().map(|command| command.get_name().to_owned()).collect();
+        let names: Vec<String> = shown(&EggsctlCli::command())
+            .get_subcommands()
+            .map(|command| command.get_name().to_owned())
+            .collect();
         assert!(
             names.contains(&"completions".to_owned()) && !names.contains(&"complete".to_owned()),
             "{names:?}"

@@ -4,7 +4,7 @@ use clap::Args;
 use eggs_trees::{ClusterPath, CopyOptions, Failed, Trees, glob};
 
 use crate::args::AtArg;
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::destination::{inside, into_directory, split};
 use crate::failure::Outcome;
 use crate::printer::Printer;
@@ -24,7 +24,7 @@ use crate::{copies, progress};
 /// they stopped. If it has made the directory DST, add -T, because SRC would be copied into DST the second
 /// time.
 #[derive(Debug, Args)]
-pub struct Cp {
+pub struct CpArgs {
     /// Copy directories and everything in them
     #[arg(short, long, visible_short_alias = 'R')]
     recursive: bool,
@@ -47,8 +47,8 @@ pub struct Cp {
     paths: Vec<ClusterPath>,
 }
 
-impl Cp {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl CpArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let (sources, destination) = split(&self.paths)?;
         let view = self.at.view(context, sources).await?;
         let sources = glob::expand(&view, sources).await?;

@@ -3,7 +3,7 @@
 use clap::Args;
 use eggs_trees::{About, ClusterPath};
 
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::failure::Outcome;
 
 /// Create a small file of three spans, each stored in a different way
@@ -11,14 +11,14 @@ use crate::failure::Outcome;
 /// It contains `hello, world` and ten zero bytes: one span in the metadata, one in blocks, one empty. Use it
 /// to try `eggsctl stat`, and for tests.
 #[derive(Debug, Args)]
-pub struct CreateTestFile {
+pub struct CreateTestFileArgs {
     /// The file to create
     #[arg(value_name = "PATH", value_parser = crate::args::path())]
     path: ClusterPath,
 }
 
-impl CreateTestFile {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl CreateTestFileArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let client = context.client().await?;
         let path = &self.path;
         client.create_test_file(path.as_bytes()).await.about(path)?;

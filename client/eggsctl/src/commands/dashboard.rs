@@ -5,7 +5,7 @@ use eggs_proto::access::Role;
 use serde_json::json;
 
 use crate::args::{JsonFlag, SecretArgs};
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::failure::Outcome;
 
 /// Print a link that logs a browser in to the dashboard
@@ -14,7 +14,7 @@ use crate::failure::Outcome;
 /// then has your name and role for a day, or until that host restarts. An open cluster needs no login, but
 /// only a link made with its secret can drain disks or add users.
 #[derive(Debug, Args)]
-pub struct Dashboard {
+pub struct DashboardCommandArgs {
     /// Give the browser a lower role than yours
     #[arg(long)]
     role: Option<LowerRole>,
@@ -34,8 +34,8 @@ enum LowerRole {
     Writer,
 }
 
-impl Dashboard {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl DashboardCommandArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let client = context.admin(&self.secret).await?;
         let role = self.role.map(|role| match role {
             LowerRole::Reader => Role::Reader,

@@ -14,7 +14,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use crate::args::{HumanFlag, JsonFlag};
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::failure::Outcome;
 use crate::output::{JsonStored, count, json_time, percent, size, stored_remark, table};
 use crate::own_part::OwnPart;
@@ -35,7 +35,7 @@ const TOTALS_MAX: Duration = Duration::from_secs(6);
 /// Users without a role in the cluster get their granted directories instead.
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub struct Df {
+pub struct DfArgs {
     /// No effect: sizes are always for people to read, and in bytes with --json
     #[command(flatten)]
     _human: HumanFlag,
@@ -86,8 +86,8 @@ impl JsonTotals {
     }
 }
 
-impl Df {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl DfArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let client = context.client().await?;
         if client.is_limited() {
             let own = OwnPart::read(context, client).await?;

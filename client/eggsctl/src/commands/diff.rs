@@ -6,7 +6,7 @@ use eggs_trees::path::escape;
 use eggs_trees::{ClusterPath, Event, Moment, TreePath, times};
 
 use crate::args::JsonFlag;
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::differences::{JsonDifference, word};
 use crate::failure::Outcome;
 
@@ -17,7 +17,7 @@ use crate::failure::Outcome;
 /// which something has changed are read.
 #[derive(Debug, Args)]
 #[command(after_help = format!("Times are {}.", times::FORMS))]
-pub struct Diff {
+pub struct DiffArgs {
     /// The earlier time, or the name of a snapshot
     #[arg(long, visible_alias = "since", value_name = "TIME", value_parser = crate::moment::typed)]
     from: Moment,
@@ -31,8 +31,8 @@ pub struct Diff {
     path: ClusterPath,
 }
 
-impl Diff {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl DiffArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let client = context.client().await?;
         let paths = std::slice::from_ref(&self.path);
         let from = self.from.past(client, paths).await?;

@@ -10,15 +10,15 @@ use eggs_report::{
 };
 
 use crate::args::{JsonFlag, SecretArgs};
-use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::context::CommandContext;
+use crate::failure::{CommandFailure, Outcome};
 use crate::prompt::{accept_risks, is_interactive};
 use crate::tables::{self, disk_table, sort_disks};
 
 /// List, add, replace, drain and remove disks
 #[derive(Debug, Args)]
 #[command(visible_alias = "disks")]
-pub struct Disk {
+pub struct DiskArgs {
     #[command(subcommand)]
     command: DiskCommand,
 }
@@ -171,8 +171,8 @@ fn flag(text: &str) -> Result<u32, String> {
     }
 }
 
-impl Disk {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl DiskArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         match self.command {
             DiskCommand::Ls(list) => {
                 let map = heard_map(context.client().await?).await?;
@@ -224,10 +224,10 @@ impl Disk {
                 let set = all(&set);
                 let clear = all(&clear);
                 if set | clear == 0 {
-                    return Err(Failure::Usage("nothing to change: give --set or --clear".to_owned()));
+                    return Err(CommandFailure::Usage("nothing to change: give --set or --clear".to_owned()));
                 }
                 if set & clear != 0 {
-                    return Err(Failure::Usage("a flag cannot be both set and cleared".to_owned()));
+                    return Err(CommandFailure::Usage("a flag cannot be both set and cleared".to_owned()));
                 }
                 chosen.change(context, set, clear, false).await.map(drop)
             }
@@ -238,7 +238,13 @@ impl Disk {
 impl Chosen {
     /// Sets and clears flags, and returns the ids of the disks. `is_careful`: refuses if removing them may
     /// lose files.
-    async fn change(&self, context: &Context, set: u32, clear: u32, is_careful: bool) -> Outcome<Vec<u64>> {
+    async fn change(
+        &self,
+        context: &CommandContext,
+        set: u32,
+        clear: u32,
+        is_careful: bool,
+    ) -> Outcome<Vec<u64>> {
         let client = context.admin(&self.secret).await?;
         let map = heard_map(client).await?;
         let ids = self.ids(&map)?;
@@ -262,12 +268,12 @@ impl Chosen {
     ) -> Outcome {
         let change = FlagChange::of(map, &root_policies(client, map).await, ids, set, clear);
         match &change.refusal {
-            Some(why) => Err(Failure::refused("", why)),
+            Some(why) => Err(CommandFailure::refused("", why)),
             None => accept_risks(&change.risks(), self.yes || self.json.json).await,
         }
     }
 
-    async fn forget(&self, context: &Context) -> Outcome {
+    async fn forget(&self, context: &CommandContext) -> Outcome {
         let client = context.admin(&self.secret).await?;
         let map = heard_map(client).await?;
         let ids = self.ids(&map)?;
@@ -291,7 +297,7 @@ impl Chosen {
     }
 }
 
-async fn change(context: &Context, change: eggs_setup::DiskChange, dry_run: bool) -> Outcome {
+async fn change(context: &CommandContext, change: eggs_setup::DiskChange, dry_run: bool) -> Outcome {
     if dry_run {
         return context.out.line(change.plan()?);
     }
@@ -302,7 +308,7 @@ async fn change(context: &Context, change: eggs_setup::DiskChange, dry_run: bool
     offer.map_or(Ok(()), |offer| context.out.line(offer))
 }
 
-async fn until_empty(context: &Context, ids: &[u64], wait: bool) -> Outcome {
+async fn until_empty(context: &CommandContext, ids: &[u64], wait: bool) -> Outcome {
     if wait {
         tables::wait(context, context.client().await?).until_empty(ids).await?;
     }
@@ -310,7 +316,7 @@ async fn until_empty(context: &Context, ids: &[u64], wait: bool) -> Outcome {
 }
 
 /// Prints these disks, or all if `ids` is empty.
-fn print(context: &Context, mut map: pb::ClusterMapReply, ids: &[u64], json: bool) -> Outcome {
+fn print(context: &CommandContext, mut map: pb::ClusterMapReply, ids: &[u64], json: bool) -> Outcome {
     map.block_services.retain(|info| ids.is_empty() || ids.contains(&info.id));
     sort_disks(&mut map);
     let disks = eggs_report::Disk::all(&map);

@@ -7,8 +7,8 @@ use eggs_report::doctor::advice_without_answer;
 use eggs_trees::path::escape;
 
 use crate::args::JsonFlag;
-use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::context::CommandContext;
+use crate::failure::{CommandFailure, Outcome};
 
 /// Check the cluster, and say how to solve each problem
 ///
@@ -16,7 +16,7 @@ use crate::failure::{Failure, Outcome};
 /// every service, and the logins of its mounts. Problems come first, each with what to do about it. Notes
 /// name things that work, but perhaps not as you want. The exit code is 1 if there are problems.
 #[derive(Debug, Args)]
-pub struct Doctor {
+pub struct DoctorArgs {
     /// Also store a file of each layout that the policies name, and read all its blocks back. The files get
     /// no names, and are removed at once
     #[arg(long)]
@@ -25,10 +25,10 @@ pub struct Doctor {
     json: JsonFlag,
 }
 
-impl Doctor {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl DoctorArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let mut outcome = self.diagnose(context).await;
-        if let Err(Failure::Unreachable(why)) = &mut outcome
+        if let Err(CommandFailure::Unreachable(why)) = &mut outcome
             && let Some(advice) = advice_without_answer(&context.global.shuckle()).await
         {
             *why = format!("{why}; {advice}");
@@ -36,7 +36,7 @@ impl Doctor {
         outcome
     }
 
-    async fn diagnose(self, context: &Context) -> Outcome {
+    async fn diagnose(self, context: &CommandContext) -> Outcome {
         let client = context.client().await?;
         let rejected = rejected_logins(client.cluster_id());
         let diagnosis =

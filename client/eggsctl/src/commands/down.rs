@@ -6,8 +6,8 @@ use std::time::Instant;
 use clap::Args;
 use eggs_embedded::{Running, StopError};
 
-use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::context::CommandContext;
+use crate::failure::{CommandFailure, Outcome};
 use crate::global::{DEFAULT_DATA, data_directory};
 
 /// Stop the cluster that `eggsctl up` started
@@ -15,17 +15,17 @@ use crate::global::{DEFAULT_DATA, data_directory};
 /// Stops the cluster with the data directory --data, else the one at --shuckle if it runs on this host. Waits
 /// until the process has ended, for at most --timeout. The data stays.
 #[derive(Debug, Args)]
-pub struct Down {
+pub struct DownArgs {
     #[arg(long, env = "EGGS_DATA", value_name = "DIR", help = format!("The cluster's data directory [default: {}]", DEFAULT_DATA))]
     data: Option<PathBuf>,
 }
 
-impl Down {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl DownArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let data = self.find(context).await?;
         let on_data = |error| match error {
-            StopError::Io(error) => Failure::io(data.display(), &error),
-            error => Failure::refused(data.display(), error),
+            StopError::Io(error) => CommandFailure::io(data.display(), &error),
+            error => CommandFailure::refused(data.display(), error),
         };
         let running = Running::wait_for(&data, context.global.timeout()).await.map_err(on_data)?;
         let started = Instant::now();
@@ -38,7 +38,7 @@ impl Down {
     }
 
     /// The data directory of the cluster to stop.
-    async fn find(&self, context: &Context) -> Outcome<PathBuf> {
+    async fn find(&self, context: &CommandContext) -> Outcome<PathBuf> {
         let data = data_directory(self.data.as_deref())?;
         let typed = self.data.is_some() && self.data != std::env::var_os("EGGS_DATA").map(PathBuf::from);
         let Some(named) = context.global.named().filter(|_| !typed) else { return Ok(data) };
@@ -61,14 +61,14 @@ impl Down {
                     found.display(),
                     data.display()
                 );
-                Err(Failure::refused(named.join(", "), reason))
+                Err(CommandFailure::refused(named.join(", "), reason))
             }
             Ok(Some(found)) => Ok(found),
             Ok(None) => {
                 let reason = format!("this cluster was not started by your `eggsctl up` on this host{other}");
-                Err(Failure::refused(named.join(", "), reason))
+                Err(CommandFailure::refused(named.join(", "), reason))
             }
-            Err(Failure::Unreachable(reason)) => Err(Failure::Unreachable(reason + &other)),
+            Err(CommandFailure::Unreachable(reason)) => Err(CommandFailure::Unreachable(reason + &other)),
             Err(failure) => Err(failure),
         }
     }

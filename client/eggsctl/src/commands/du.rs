@@ -8,7 +8,7 @@ use eggs_trees::{ClusterPath, Event, Totals, TotalsOptions, glob};
 use serde::Serialize;
 
 use crate::args::{AtArg, HumanFlag, JsonFlag};
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::failure::Outcome;
 use crate::output::{JsonPath, JsonStored, size, stored_remark};
 
@@ -22,7 +22,7 @@ use crate::output::{JsonPath, JsonStored, size, stored_remark};
 /// If a shard is slow, the sums may lack recent changes, and a message says how old they may be.
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub struct Du {
+pub struct DuArgs {
     /// Print only a sum for each PATH
     #[arg(short, long, conflicts_with = "max_depth")]
     summarize: bool,
@@ -71,8 +71,8 @@ struct JsonPast {
     deleted: bool,
 }
 
-impl Du {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl DuArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let view = self.at.view(context, &self.paths).await?;
         let depth = if self.summarize { 0 } else { self.max_depth.unwrap_or(u32::MAX) };
         let options = TotalsOptions::new().report_depth(depth).with_deleted(self.past).exact(self.exact);

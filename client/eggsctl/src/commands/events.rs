@@ -8,7 +8,7 @@ use eggs_proto::Time;
 use eggs_trees::path::escape;
 use serde_json::{Value, json};
 
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::failure::Outcome;
 use crate::output::{json_time, table};
 
@@ -17,7 +17,7 @@ use crate::output::{json_time, table};
 /// Events are the beginnings and ends of problems, such as a host that is down or a repair, and new hosts and
 /// disks. The newest comes last. The cluster keeps 5,000 events, and 10,000 entries of the audit log.
 #[derive(Debug, Args)]
-pub struct Events {
+pub struct EventsArgs {
     /// Show the audit log: changes of users, hosts, disks, snapshots and exports. A closed cluster shows it
     /// only to admins
     #[arg(long)]
@@ -30,8 +30,8 @@ pub struct Events {
     json: bool,
 }
 
-impl Events {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl EventsArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let client = context.client().await?;
         if self.audit {
             let entries = self.fetch(async |before, limit| client.audit_log(before, limit).await).await?;
@@ -63,7 +63,7 @@ impl Events {
 
     fn print<T, const N: usize>(
         &self,
-        context: &Context,
+        context: &CommandContext,
         name: &str,
         header: [&str; N],
         items: &[T],

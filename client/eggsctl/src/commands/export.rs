@@ -3,14 +3,14 @@
 use clap::{Args, Subcommand};
 use eggs_client::Client;
 use eggs_cloud::Address;
-use eggs_proto::doubt::{Destruction, Doubt};
+use eggs_proto::doubt::{DestructiveWork, Doubt};
 use eggs_trees::{About, ClusterPath, times};
 use jiff::tz::TimeZone;
 use serde_json::{Value, json};
 
 use crate::args::{JsonFlag, SecretArgs};
-use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::context::CommandContext;
+use crate::failure::{CommandFailure, Outcome};
 use crate::output::{json_time, table};
 
 /// Keep directories in buckets, with every file under its own path
@@ -19,7 +19,7 @@ use crate::output::{json_time, table};
 /// the result. The janitor needs the bucket's credentials in its environment. Links, special files and empty
 /// directories are left out.
 #[derive(Debug, Args)]
-pub struct Export {
+pub struct ExportArgs {
     #[command(subcommand)]
     command: ExportCommand,
 }
@@ -55,8 +55,8 @@ enum ExportCommand {
     },
 }
 
-impl Export {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl ExportArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let out = &context.out;
         let (export, json, what) = match self.command {
             ExportCommand::Ls(json) => {
@@ -79,7 +79,7 @@ impl Export {
                 let client = context.admin(&secret).await?;
                 let found =
                     client.exports().await?.into_iter().find(|export| export.bucket == bucket.to_string());
-                let id = found.ok_or_else(|| Failure::refused(&bucket, "there is no such export"))?.id;
+                let id = found.ok_or_else(|| CommandFailure::refused(&bucket, "there is no such export"))?.id;
                 (client.remove_export(id).await?, json, "is no longer exported to")
             }
         };
@@ -95,7 +95,7 @@ impl Export {
 async fn exports(client: &Client) -> Outcome<Vec<eggs_client::Export>> {
     let mut exports = client.exports().await?;
     let map = client.cluster_map().await?;
-    if let Some(doubt) = Destruction::Export.stopped_by(&map).filter(|doubt| *doubt != Doubt::Unknown) {
+    if let Some(doubt) = DestructiveWork::Export.stopped_by(&map).filter(|doubt| *doubt != Doubt::Unknown) {
         let wait = format!("exports wait, because {doubt}: `eggsctl status` says how to go on");
         for export in &mut exports {
             let own = export.problem.take().map(|own| format!("{own}; "));

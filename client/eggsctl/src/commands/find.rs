@@ -7,7 +7,7 @@ use eggs_trees::{ClusterPath, Event, FindOptions, Moment, Pattern, glob, sizes, 
 use serde::Serialize;
 
 use crate::args::{AtArg, JsonFlag};
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::failure::Outcome;
 use crate::output::{JsonAttributes, JsonPath};
 
@@ -16,7 +16,7 @@ use crate::output::{JsonAttributes, JsonPath};
 /// Prints the paths of everything that meets all conditions, in no particular order.
 #[derive(Debug, Args)]
 #[command(after_help = format!("Times are {}.", times::FORMS))]
-pub struct Find {
+pub struct FindArgs {
     /// Names that match: `*.gz`, `[a-c]?`, `{one,two}`
     #[arg(long, value_name = "PATTERN", value_parser = Pattern::typed)]
     name: Option<Pattern>,
@@ -82,8 +82,8 @@ struct JsonMatch {
     attributes: JsonAttributes,
 }
 
-impl Find {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl FindArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let view = self.at.view(context, &self.paths).await?;
         let options = self.options(view.client()).await?;
         let json = self.json.json;

@@ -8,7 +8,7 @@ use eggs_client::{FsckLoans, FsckReport};
 use serde::Serialize;
 
 use crate::args::{JsonFlag, SecretArgs};
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::failure::Outcome;
 use crate::output::{count, counts};
 
@@ -22,7 +22,7 @@ use crate::output::{count, counts};
 ///
 /// The number of directories includes deleted directories, which are not reachable from the root.
 #[derive(Debug, Args)]
-pub struct Fsck {
+pub struct FsckArgs {
     /// Also list the buckets, and report objects among their blocks that belong to no file. Nothing is
     /// erased. Needs the cluster secret
     #[arg(long)]
@@ -34,7 +34,7 @@ pub struct Fsck {
 }
 
 #[derive(Debug, Serialize)]
-struct JsonReport {
+struct JsonFsckReport {
     clean: bool,
     findings: Vec<JsonFinding>,
     shards_checked: u32,
@@ -57,8 +57,8 @@ struct JsonFinding {
     message: String,
 }
 
-impl Fsck {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl FsckArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let client =
             if self.buckets { &context.daemon(&self.secret).await? } else { context.client().await? };
         let bar = std::io::stderr().is_terminal().then(indicatif::ProgressBar::new_spinner);
@@ -123,9 +123,9 @@ fn summary(report: &FsckReport) -> String {
     )
 }
 
-fn json(report: FsckReport, loans: FsckLoans) -> JsonReport {
+fn json(report: FsckReport, loans: FsckLoans) -> JsonFsckReport {
     let findings = report.findings.into_iter();
-    JsonReport {
+    JsonFsckReport {
         clean: findings.len() == 0,
         findings: findings
             .map(|finding| JsonFinding {

@@ -8,7 +8,7 @@ use eggs_trees::{About, ClusterPath, Event};
 use serde::Serialize;
 
 use crate::args::{JsonFlag, SecretArgs};
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::failure::Outcome;
 use crate::output::{JsonPath, Out, count, json_time, size};
 use crate::tables::{collection_line, more_old_policies};
@@ -23,7 +23,7 @@ pub const ADVICE: &str = "deleted files take space until garbage collection (`eg
 /// any more. This happens automatically, in the background. `eggsctl policy set` sets their retention, and
 /// `eggsctl purge` removes them immediately.
 #[derive(Debug, Args)]
-pub struct Gc {
+pub struct GcArgs {
     #[command(subcommand)]
     command: GcCommand,
 }
@@ -78,11 +78,11 @@ fn old_policy_message(path: &str) -> String {
     }
 }
 
-impl Gc {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl GcArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         match self.command {
             GcCommand::Status(status) => status.run(context).await,
-            GcCommand::Run(run) if run.dry_run => run.look(context).await,
+            GcCommand::Run(run) if run.dry_run => run.print_due(context).await,
             GcCommand::Run(run) => run.begin(context).await,
             GcCommand::Pause(secret) => Ok(context.admin(&secret).await?.pause_collection(true).await?),
         }
@@ -90,7 +90,7 @@ impl Gc {
 }
 
 impl GcStatus {
-    async fn run(&self, context: &Context) -> Outcome {
+    async fn run(&self, context: &CommandContext) -> Outcome {
         let client = context.client().await?;
         let map = heard_map(client).await?;
         let collection = Collection::of(&map);
@@ -125,7 +125,7 @@ struct JsonDue {
 }
 
 impl GcRun {
-    async fn begin(&self, context: &Context) -> Outcome {
+    async fn begin(&self, context: &CommandContext) -> Outcome {
         let mut client = context.client().await?.clone();
         // Resolve the path first, so that a mistyped path does not resume a paused collection.
         let directory = client.directory(self.path.as_bytes()).await.about(&self.path)?.inode();
@@ -149,7 +149,7 @@ impl GcRun {
         }
     }
 
-    async fn look(&self, context: &Context) -> Outcome {
+    async fn print_due(&self, context: &CommandContext) -> Outcome {
         let out = &context.out;
         let json = self.json.json;
         let trees = context.printing(context.client().await?, move |out, event| print(out, event, json));
@@ -185,7 +185,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn old_policies_are_set_again_only_where_that_is_possible() {
+    fn old_policy_advice_differs_for_deleted_directories() {
         let there = old_policy_message("/old data");
         assert!(there.contains("`eggsctl policy set '/old data' keep=…`"), "{there}");
         let deleted = old_policy_message("inode 0x1ee0000000000002");

@@ -11,8 +11,8 @@ use parking_lot::Mutex;
 use serde::Serialize;
 
 use crate::args::AtArg;
-use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::context::CommandContext;
+use crate::failure::{CommandFailure, Outcome};
 use crate::output::JsonPath;
 use crate::{copies, progress};
 
@@ -32,7 +32,7 @@ use crate::{copies, progress};
 ///
 /// If the copy is interrupted, run the same command again: files of 64 MiB or more resume where they stopped.
 #[derive(Debug, Args)]
-pub struct Get {
+pub struct GetArgs {
     /// Copy directories and everything in them
     #[arg(short, long, visible_short_alias = 'R')]
     recursive: bool,
@@ -57,7 +57,7 @@ pub struct Get {
 }
 
 #[derive(Debug, Serialize)]
-struct JsonReport {
+struct JsonSalvageReport {
     /// Number of files that were copied completely.
     copied_files: u64,
     copied_bytes: u64,
@@ -93,12 +93,12 @@ impl JsonIncomplete {
     }
 }
 
-impl Get {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl GetArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         if self.destination.as_os_str() == "-" {
             let words =
                 "get writes files: `eggsctl cat` writes to standard output, ./- is a file of that name";
-            return Err(Failure::Usage(words.to_owned()));
+            return Err(CommandFailure::Usage(words.to_owned()));
         }
         check_local(&self.destination)?;
         let view = self.at.view(context, &self.sources).await?;
@@ -123,7 +123,7 @@ impl Get {
             let copied = result.as_ref().unwrap_or_else(|failed| failed.summary());
             let mut incomplete = std::mem::take(&mut *incomplete.lock());
             incomplete.sort_by(|one, other| one.path.path.cmp(&other.path.path));
-            context.out.json(&JsonReport {
+            context.out.json(&JsonSalvageReport {
                 copied_files: copied.files,
                 copied_bytes: copied.bytes,
                 incomplete,

@@ -8,9 +8,9 @@ use eggs_proto::InodeId;
 use eggs_trees::{About, ClusterPath};
 
 use crate::args::SecretArgs;
-use crate::context::Context;
-use crate::failure::{Failure, Outcome};
-use crate::progress::Line;
+use crate::context::CommandContext;
+use crate::failure::{CommandFailure, Outcome};
+use crate::progress::ProgressLine;
 use crate::roles::{GrantedRole, or_group};
 
 /// Initial delay between two polls of the grant's state. The delay doubles up to `PAUSE_MAX`.
@@ -28,7 +28,7 @@ const SHOWN_AFTER: Duration = Duration::from_secs(3);
 /// grant anywhere, and the admins of a directory can grant within it. Example: eggsctl grant ann /team/x
 /// writer
 #[derive(Debug, Args)]
-pub struct Grant {
+pub struct GrantArgs {
     /// The user's name, as `eggsctl user ls` prints it, or group:NAME
     #[arg(value_name = "USER")]
     user: String,
@@ -45,8 +45,8 @@ pub struct Grant {
     secret: SecretArgs,
 }
 
-impl Grant {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl GrantArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let client = context.admin(&self.secret).await?;
         let grant = client.grant(&self.user, &self.path, self.role.into()).await.about(&self.path);
         let grant = grant.map_err(|error| or_group(error.into(), &self.user))?;
@@ -77,8 +77,8 @@ impl Grant {
             pause = PAUSE_MAX.min(2 * pause);
             let grants = client.grants(Some(&self.user)).await?;
             let grant = grants.into_iter().find(|grant| grant.directory == directory);
-            let grant =
-                grant.ok_or_else(|| Failure::refused(&self.path, "the grant was revoked meanwhile"))?;
+            let grant = grant
+                .ok_or_else(|| CommandFailure::refused(&self.path, "the grant was revoked meanwhile"))?;
             if grant.is_ready {
                 return Ok(grant);
             }
@@ -89,7 +89,7 @@ impl Grant {
                 let seconds = began.elapsed().as_secs();
                 let text =
                     format!("{what} {path}, for {seconds} s now; the grant stays if you stop this command");
-                line.get_or_insert_with(Line::start).say(&text);
+                line.get_or_insert_with(ProgressLine::start).say(&text);
             }
         }
     }

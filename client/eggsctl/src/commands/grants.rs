@@ -6,7 +6,7 @@ use eggs_trees::path::escape;
 use serde_json::{Value, json};
 
 use crate::args::{JsonFlag, SecretArgs};
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::failure::Outcome;
 use crate::output::{table, with_path};
 use crate::roles::{or_group, state};
@@ -17,7 +17,7 @@ use crate::roles::{or_group, state};
 /// grants in directories that they administer. The state is "path not checked" if a shard has not replied
 /// within a few seconds.
 #[derive(Debug, Args)]
-pub struct Grants {
+pub struct GrantsArgs {
     /// List only the grants of this user and its groups, or of group:NAME
     #[arg(value_name = "USER")]
     user: Option<String>,
@@ -27,8 +27,8 @@ pub struct Grants {
     secret: SecretArgs,
 }
 
-impl Grants {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl GrantsArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let client = context.admin(&self.secret).await?;
         let is_admin = client.role() == Some(eggs_client::UserRole::Admin);
         let grants = match (client.login().filter(|_| !is_admin), self.user.as_deref()) {

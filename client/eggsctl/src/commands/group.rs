@@ -7,7 +7,7 @@ use eggs_trees::About;
 use serde_json::{Value, json};
 
 use crate::args::{JsonFlag, SecretArgs};
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::failure::Outcome;
 use crate::output::table;
 
@@ -17,7 +17,7 @@ use crate::output::table;
 /// files.
 #[derive(Debug, Args)]
 #[command(visible_alias = "groups")]
-pub struct Group {
+pub struct GroupArgs {
     #[command(subcommand)]
     command: GroupCommand,
 }
@@ -67,8 +67,8 @@ enum GroupCommand {
     },
 }
 
-impl Group {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl GroupArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         match self.command {
             GroupCommand::Add { group, users, secret } => {
                 let client = context.admin(&secret).await?;
@@ -98,7 +98,7 @@ fn names(users: &[String]) -> Vec<&str> {
     users.iter().map(String::as_str).collect()
 }
 
-fn print(context: &Context, json: &JsonFlag, groups: Vec<UserGroup>) -> Outcome {
+fn print(context: &CommandContext, json: &JsonFlag, groups: Vec<UserGroup>) -> Outcome {
     if json.json {
         let document = |group: &UserGroup| json!({ "name": group.name, "members": group.members });
         context.out.json(&groups.iter().map(document).collect::<Value>())

@@ -11,14 +11,14 @@ pub use self::drain::Drain;
 use self::join::{HostInit, HostInvite, HostJoin, HostReplace};
 use self::may::{MayRemove, MayStop};
 use crate::args::JsonFlag;
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::failure::Outcome;
 use crate::tables::host_table;
 
 /// Set up, add, replace, drain and list the hosts of a cluster
 #[derive(Debug, Args)]
 #[command(visible_alias = "hosts", args_conflicts_with_subcommands = true)]
-pub struct Host {
+pub struct HostCommandArgs {
     #[command(subcommand)]
     command: Option<HostCommand>,
     #[command(flatten)]
@@ -60,8 +60,8 @@ enum HostCommand {
     MayRemove(MayRemove),
 }
 
-impl Host {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl HostCommandArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let json = match self.command {
             Some(HostCommand::Ls(list)) => list.json,
             Some(HostCommand::Init(init)) => return init.run(context).await,

@@ -14,8 +14,8 @@ use serde_json::{Value, json};
 use tokio::io::AsyncReadExt as _;
 
 use crate::args::{self, JsonFlag};
-use crate::context::{Context, failure_in_directory};
-use crate::failure::{Failure, Outcome};
+use crate::context::{CommandContext, failure_in_directory};
+use crate::failure::{CommandFailure, Outcome};
 use crate::locked_command;
 use crate::output::{extend, hex, table, with_path};
 
@@ -24,13 +24,13 @@ use crate::output::{extend, hex, table, with_path};
 /// A key has a path in an existing directory, but it is not a file: ls and mounts do not show it, and it has
 /// no history. Every put gives the key a higher version number.
 #[derive(Debug, Args)]
-pub struct Key {
+pub struct KeyArgs {
     #[command(subcommand)]
-    command: KeyCommand,
+    command: KeySubcommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum KeyCommand {
+enum KeySubcommand {
     /// Print the value of a key
     Get {
         /// The key
@@ -104,24 +104,24 @@ struct KeyPut {
     command: Vec<OsString>,
 }
 
-impl Key {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl KeyArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         match self.command {
-            KeyCommand::Get { path, json } => get(context, &path, json.json).await,
-            KeyCommand::Put(put) => put.run(context).await,
-            KeyCommand::Rm { number, path, json } => {
+            KeySubcommand::Get { path, json } => get(context, &path, json.json).await,
+            KeySubcommand::Put(put) => put.run(context).await,
+            KeySubcommand::Rm { number, path, json } => {
                 key(context, &path, number).await?.remove().await.about(&path)?;
                 if json.json { context.out.json(&removed(&path)) } else { Ok(()) }
             }
-            KeyCommand::Ls { path, json } => list(context, &path, json.json).await,
-            KeyCommand::Watch { path, json } => watch(context, &path, json).await,
+            KeySubcommand::Ls { path, json } => list(context, &path, json.json).await,
+            KeySubcommand::Watch { path, json } => watch(context, &path, json).await,
         }
     }
 }
 
-async fn key(context: &Context, path: &ClusterPath, number: Option<u64>) -> Outcome<eggs_client::Key> {
+async fn key(context: &CommandContext, path: &ClusterPath, number: Option<u64>) -> Outcome<eggs_client::Key> {
     if path.means_directory() {
-        return Err(Failure::Usage(format!("{path}: the path of a key does not end with /")));
+        return Err(CommandFailure::Usage(format!("{path}: the path of a key does not end with /")));
     }
     let client = context.client().await?;
     let key = match client.key(path.as_bytes()).await {
@@ -134,9 +134,9 @@ async fn key(context: &Context, path: &ClusterPath, number: Option<u64>) -> Outc
     })
 }
 
-async fn get(context: &Context, path: &ClusterPath, json: bool) -> Outcome {
+async fn get(context: &CommandContext, path: &ClusterPath, json: bool) -> Outcome {
     let found = key(context, path, None).await?.get().await.about(path)?;
-    let found = found.ok_or_else(|| Failure::refused(path, "no such key"))?;
+    let found = found.ok_or_else(|| CommandFailure::refused(path, "no such key"))?;
     if json {
         return context.out.json(&document(path, &found));
     }
@@ -149,7 +149,7 @@ async fn get(context: &Context, path: &ClusterPath, json: bool) -> Outcome {
 }
 
 impl KeyPut {
-    async fn run(self, context: &Context) -> Outcome {
+    async fn run(self, context: &CommandContext) -> Outcome {
         let path = &self.path;
         let value = self.value().await?;
         let mut key = key(context, path, self.number.or(self.if_absent.then_some(0))).await?;
@@ -171,12 +171,12 @@ impl KeyPut {
         // Read at most one byte beyond the limit, which is enough to get an oversized value rejected.
         let mut input = tokio::io::stdin().take(VALUE_BYTES_MAX as u64 + 1);
         let mut value = Vec::new();
-        input.read_to_end(&mut value).await.map_err(|error| Failure::io("standard input", &error))?;
+        input.read_to_end(&mut value).await.map_err(|error| CommandFailure::io("standard input", &error))?;
         Ok(value)
     }
 }
 
-async fn list(context: &Context, path: &ClusterPath, json: bool) -> Outcome {
+async fn list(context: &CommandContext, path: &ClusterPath, json: bool) -> Outcome {
     let directory = context.client().await?.directory(path.as_bytes()).await.about(path)?;
     let keys = directory.keys().await.about(path)?;
     if json {
@@ -194,7 +194,7 @@ async fn list(context: &Context, path: &ClusterPath, json: bool) -> Outcome {
     context.out.line(table(["NAME", "NUMBER", "TTL", "VALUE"], &[], rows))
 }
 
-async fn watch(context: &Context, path: &ClusterPath, json: bool) -> Outcome {
+async fn watch(context: &CommandContext, path: &ClusterPath, json: bool) -> Outcome {
     let (directory, mut watch) = if path.means_directory() || path.is_root() {
         (path.clone(), context.client().await?.directory(path.as_bytes()).await.about(path)?.watch_keys())
     } else {

@@ -8,14 +8,14 @@ use eggs_client::Replace;
 use eggs_trees::path::marked;
 use eggs_trees::{About, ClusterPath};
 
-use crate::context::{Context, own_entry};
+use crate::context::{CommandContext, own_entry};
 use crate::destination::is_directory;
 use crate::exposure;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandFailure, Outcome};
 
 /// Create a hard or symbolic link
 #[derive(Debug, Args)]
-pub struct Ln {
+pub struct LnArgs {
     /// Create a symbolic link instead of a hard link
     #[arg(short, long)]
     symbolic: bool,
@@ -30,22 +30,22 @@ pub struct Ln {
     path: ClusterPath,
 }
 
-impl Ln {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl LnArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let client = context.client().await?;
         let target = marked(&self.target).unwrap_or(self.target.as_bytes());
         let mut path = self.path.clone();
         if path.is_root() || is_directory(client, &path).await? {
             let name = target.rsplit(|&byte| byte == b'/').find(|name| !name.is_empty());
-            let name = name.ok_or_else(|| Failure::refused(&path, "file exists"))?;
-            eggs_proto::names::validate(name).map_err(|error| Failure::refused(&path, error))?;
+            let name = name.ok_or_else(|| CommandFailure::refused(&path, "file exists"))?;
+            eggs_proto::names::validate(name).map_err(|error| CommandFailure::refused(&path, error))?;
             path = path.join(name);
         }
         let replace = if self.force { Replace::File } else { Replace::Refuse };
         if !self.symbolic {
             let target = crate::args::typed_path(&self.target)
-                .map_err(|error| Failure::refused(self.target.display(), error))?;
-            let name = target.name().ok_or_else(|| Failure::refused(&target, "is a directory"))?;
+                .map_err(|error| CommandFailure::refused(self.target.display(), error))?;
+            let name = target.name().ok_or_else(|| CommandFailure::refused(&target, "is a directory"))?;
             let directory = client.directory(target.parent()).await.about(&target)?;
             client.make(path.as_bytes()).replace(replace).hard_link(&directory, name).await?;
             let before = exposure::of(client, &target).await;

@@ -7,7 +7,7 @@ use clap::Args;
 use eggs_proto::lease::FILE_CLAIMS_MAX;
 use eggs_trees::{ClusterPath, times};
 
-use crate::context::{Context, failure_in_directory};
+use crate::context::{CommandContext, failure_in_directory};
 use crate::failure::Outcome;
 use crate::{args, locked_command};
 
@@ -18,7 +18,7 @@ use crate::{args, locked_command};
 /// time or was lost. If the lock cannot be renewed, the command's process group gets TERM after 3/5 of --ttl,
 /// and KILL after 4/5. Example: eggsctl lock --wait 0 /jobs/backup.lock -- ./backup.sh
 #[derive(Debug, Args)]
-pub struct Lock {
+pub struct LockArgs {
     /// Share the lock with other commands that use --shared
     #[arg(short, long)]
     shared: bool,
@@ -44,8 +44,8 @@ fn time_or_zero(text: &str) -> Result<Duration, String> {
     if is_zero { Ok(Duration::ZERO) } else { times::typed_duration(text) }
 }
 
-impl Lock {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl LockArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let client = context.client().await?;
         let mut lock = client.lock(self.path.as_bytes()).attributes(client.own_attributes(0o644));
         lock = lock

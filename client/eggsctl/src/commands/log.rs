@@ -9,7 +9,7 @@ use jiff::tz::TimeZone;
 use serde::Serialize;
 
 use crate::args::{AtArg, HumanFlag, JsonFlag};
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::failure::Outcome;
 use crate::object_versions::JsonObjectVersion;
 use crate::output::{JsonPath, Out, by_login, json_crc, json_time, size};
@@ -25,7 +25,7 @@ use crate::output::{JsonPath, Out, by_login, json_crc, json_time, size};
 /// including versions after that time.
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub struct Log {
+pub struct LogArgs {
     /// Print at most N versions
     #[arg(short = 'n', long = "number", value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     number: Option<u64>,
@@ -41,7 +41,7 @@ pub struct Log {
 }
 
 /// A version to print, with the paths that it was moved from and to.
-struct Row {
+struct VersionRow {
     version: Version,
     earlier: Earlier,
     object: ObjectVersion,
@@ -77,8 +77,8 @@ struct JsonVersion {
     object: JsonObjectVersion,
 }
 
-impl Log {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl LogArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let view = self.at.view(context, std::slice::from_ref(&self.path)).await?;
         let paths = glob::expand(&view, std::slice::from_ref(&self.path)).await?;
         let out = &context.out;
@@ -111,7 +111,7 @@ impl Log {
                 break;
             };
             let [from, to] = other_names(&version);
-            let mut row = Row {
+            let mut row = VersionRow {
                 from: places.path(from).await.about(path)?,
                 to: places.path(to).await.about(path)?,
                 command: command(path, &version, can_undelete),
@@ -133,7 +133,7 @@ impl Log {
         Ok(())
     }
 
-    fn print(&self, row: &Row, zone: &TimeZone, out: &Out) -> Outcome {
+    fn print(&self, row: &VersionRow, zone: &TimeZone, out: &Out) -> Outcome {
         let size = match &row.version.metadata {
             Some(found) if found.is_directory() => "-".to_owned(),
             Some(found) if self.human.human => size(found.size),
@@ -177,7 +177,7 @@ fn other_names(version: &Version) -> [Option<&OtherName>; 2] {
     [from, to]
 }
 
-fn words(row: &Row, zone: &TimeZone) -> String {
+fn words(row: &VersionRow, zone: &TimeZone) -> String {
     let path = |path: &Option<Vec<u8>>| escape(path.as_deref().unwrap_or_default());
     let came = match row.version.came {
         Came::Created => match row.earlier {
@@ -207,7 +207,7 @@ fn object_words(object: &ObjectVersion, zone: &TimeZone) -> String {
     [id, lock, hold].into_iter().flatten().collect()
 }
 
-fn json(path: &ClusterPath, row: Row) -> JsonVersion {
+fn json(path: &ClusterPath, row: VersionRow) -> JsonVersion {
     let version = row.version;
     let other = |path: Option<Vec<u8>>| path.map(|path| JsonPath::of(&path));
     JsonVersion {

@@ -3,8 +3,8 @@
 use clap::Args;
 use eggs_client::{Client, UserRole};
 
-use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::context::CommandContext;
+use crate::failure::{CommandFailure, Outcome};
 use crate::prompt;
 
 /// Log in to a cluster
@@ -15,14 +15,14 @@ use crate::prompt;
 /// the cluster is reachable at the address in --shuckle or EGGS_SHUCKLE, such as a forwarded port, that
 /// address is saved with the login too.
 #[derive(Debug, Args)]
-pub struct Login {
+pub struct LoginArgs {
     /// The login line. If omitted, it is read from standard input, which keeps it out of your shell's history
     #[arg(value_name = "LINE")]
     line: Option<String>,
 }
 
-impl Login {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl LoginArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let question =
             "Paste the line that `eggsctl user add` has printed, then press Enter (it is not shown):";
         let line = match self.line {
@@ -32,7 +32,7 @@ impl Login {
         let mut login = eggs_client::Login::parse(&line)?;
         let file = eggs_client::Login::file();
         let file = file.ok_or_else(|| {
-            Failure::Usage("HOME is not set: set EGGS_LOGIN_FILE to the file for the login".to_owned())
+            CommandFailure::Usage("HOME is not set: set EGGS_LOGIN_FILE to the file for the login".to_owned())
         })?;
         let named = context.global.named().unwrap_or_default();
         let new: Vec<String> =
@@ -61,7 +61,7 @@ impl Login {
 
 /// Connects to `addresses` with `login`, and returns the name of the role that the cluster grants.
 async fn role_at(
-    context: &Context,
+    context: &CommandContext,
     login: &eggs_client::Login,
     addresses: &[String],
 ) -> Outcome<&'static str> {
@@ -69,13 +69,13 @@ async fn role_at(
     let timeout = context.global.timeout();
     login.addresses = addresses.to_vec();
     let connecting = Client::builder().login(login).timeout(timeout).connect();
-    let client = context.patiently(addresses, timeout, connecting).await;
+    let client = context.with_waiting_message(addresses, timeout, connecting).await;
     // A successful connection does not prove that the login is valid, because an open cluster accepts every
     // client.
     let client = client?;
     let name = |role: UserRole| if role == UserRole::Unknown { "none" } else { role.name() };
     client.role().map(name).ok_or_else(|| {
         let why = "permission denied: the cluster does not accept this login, which may have expired; ask an admin for a new one";
-        Failure::refused("", why)
+        CommandFailure::refused("", why)
     })
 }

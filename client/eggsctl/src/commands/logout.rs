@@ -5,24 +5,24 @@ use std::io::ErrorKind;
 use clap::Args;
 use eggs_client::Login;
 
-use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::context::CommandContext;
+use crate::failure::{CommandFailure, Outcome};
 
 /// Remove the login that `eggsctl login` has saved
 ///
 /// Running programs keep their access. `eggsctl user rm` revokes a login permanently.
 #[derive(Debug, Args)]
-pub struct Logout {}
+pub struct LogoutArgs {}
 
-impl Logout {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl LogoutArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let Some(file) = Login::file() else { return Ok(()) };
         match std::fs::remove_file(&file) {
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 context.out.remark("you were not logged in");
                 Ok(())
             }
-            removed => removed.map_err(|error| Failure::io(file.display(), &error)),
+            removed => removed.map_err(|error| CommandFailure::io(file.display(), &error)),
         }
     }
 }

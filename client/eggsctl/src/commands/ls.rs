@@ -13,7 +13,7 @@ use jiff::tz::TimeZone;
 use serde::Serialize;
 
 use crate::args::{AtArg, HumanFlag, JsonFlag};
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::failure::Outcome;
 use crate::output::{
     JsonAttributes, JsonLink, JsonName, JsonPath, Out, by_login, device, json_time, known, permissions, size,
@@ -28,7 +28,7 @@ use crate::output::{
      login that did it; other output has exact times and the inode, and --json has all. One name may be listed many times.",
     times::FORMS
 ))]
-pub struct Ls {
+pub struct LsArgs {
     /// Print permissions, owner, size and modification time, too
     #[arg(short, long)]
     long: bool,
@@ -59,7 +59,7 @@ pub struct Ls {
     at: AtArg,
     /// Sort in this order; the whole directory is then held in memory
     #[arg(long, value_name = "ORDER", conflicts_with = "past")]
-    sort: Option<Sort>,
+    sort: Option<LsSortOrder>,
     /// Sort by size, largest first; same as --sort size
     #[arg(short = 'S', conflicts_with_all = ["sort", "past"])]
     by_size: bool,
@@ -79,7 +79,7 @@ pub struct Ls {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Sort {
+enum LsSortOrder {
     Name,
     /// Largest first
     Size,
@@ -115,8 +115,8 @@ struct JsonDeath {
     ended_by: Option<String>,
 }
 
-impl Ls {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl LsArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let view = self.at.view(context, &self.paths).await?;
         let mut died = [None, None];
         for (typed, limit) in [&self.since, &self.until].into_iter().zip(&mut died) {
@@ -132,18 +132,18 @@ impl Ls {
             glob::expand(&view, &self.paths).await?
         };
         let form = match (json, self.long, dead) {
-            (true, ..) => Form::Json,
-            (_, false, _) => Form::Names,
-            (_, true, false) => Form::Long,
-            (_, true, true) if std::io::stdout().is_terminal() => Form::DeadForPeople,
-            (_, true, true) => Form::Dead,
+            (true, ..) => ListingFormat::Json,
+            (_, false, _) => ListingFormat::Names,
+            (_, true, false) => ListingFormat::Long,
+            (_, true, true) if std::io::stdout().is_terminal() => ListingFormat::DeadHumanReadable,
+            (_, true, true) => ListingFormat::Dead,
         };
         let options = ListingOptions::new()
             .itself(self.directory)
             // Like `ls`, this follows a link unless an option asks about the link itself.
             .follow_link(!(self.long || self.directory || json))
             .recursive(self.recursive)
-            .details(!matches!(form, Form::Names | Form::Dead))
+            .details(!matches!(form, ListingFormat::Names | ListingFormat::Dead))
             .dead(dead)
             .only_deleted(self.deleted)
             .died_since(died[0])
@@ -171,25 +171,25 @@ impl Ls {
 
     fn order(&self) -> Order {
         match (self.sort, self.by_size, self.by_time) {
-            (Some(Sort::Size), ..) | (_, true, _) => Order::LargestFirst,
-            (Some(Sort::Time), ..) | (.., true) => Order::LastModifiedFirst,
+            (Some(LsSortOrder::Size), ..) | (_, true, _) => Order::LargestFirst,
+            (Some(LsSortOrder::Time), ..) | (.., true) => Order::LastModifiedFirst,
             _ => Order::Name,
         }
     }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Form {
+enum ListingFormat {
     Names,
     Long,
     /// Deleted entries with exact times and the inode, without a heading. Scripts parse this format.
     Dead,
-    DeadForPeople,
+    DeadHumanReadable,
     Json,
 }
 
 struct Lines {
-    form: Form,
+    form: ListingFormat,
     human: bool,
     zone: TimeZone,
     is_first: bool,
@@ -206,23 +206,23 @@ impl Lines {
     fn page(&mut self, out: &Out, page: &[ListedEntry]) -> Outcome {
         let entries = page.iter().map(|row| &row.entry);
         let before = match self.form {
-            Form::Json => {
+            ListingFormat::Json => {
                 return page.iter().try_for_each(|row| {
                     let mut json = json_row(&row.path, &row.entry, row.link.as_deref());
                     json.death.iter_mut().for_each(|death| death.ended_by.clone_from(&row.ended_by));
                     out.json_row(&json)
                 });
             }
-            Form::Names => vec![String::new(); page.len()],
-            Form::Long => {
+            ListingFormat::Names => vec![String::new(); page.len()],
+            ListingFormat::Long => {
                 long_lines(entries, &self.zone, if self.human { size } else { |bytes| bytes.to_string() })
             }
-            Form::Dead => entries.map(dead_line).collect(),
-            Form::DeadForPeople => {
+            ListingFormat::Dead => entries.map(dead_line).collect(),
+            ListingFormat::DeadHumanReadable => {
                 if !std::mem::replace(&mut self.has_heading, true) {
                     out.line(DEAD_HEADING)?;
                 }
-                entries.map(|entry| dead_line_for_people(entry, &self.zone)).collect()
+                entries.map(|entry| dead_line_human_readable(entry, &self.zone)).collect()
             }
         };
         self.is_first = false;
@@ -230,7 +230,7 @@ impl Lines {
             let name = if row.is_itself { row.path.to_bytes().into() } else { row.entry.name.clone() };
             let after = row.link.as_deref().map(|target| [b" -> ", target].concat());
             let mut after = after.unwrap_or_default();
-            if self.form == Form::DeadForPeople && row.ended_by.is_some() {
+            if self.form == ListingFormat::DeadHumanReadable && row.ended_by.is_some() {
                 after.extend(format!("  ({})", by_login(row.ended_by.as_deref()).trim_start()).bytes());
             }
             out.named_line(&before, &name, Some(row.entry.kind()), &after)?;
@@ -281,7 +281,7 @@ fn dead_line(entry: &Entry) -> String {
 /// Heading of `ls --dead -l` on a terminal. The columns have fixed widths, so that all pages are aligned.
 const DEAD_HEADING: &str = "REMOVED              CREATED              REASON         SIZE  NAME";
 
-fn dead_line_for_people(entry: &Entry, zone: &TimeZone) -> String {
+fn dead_line_human_readable(entry: &Entry, zone: &TimeZone) -> String {
     let [died, created] =
         [entry.died_at.unwrap_or(Time::ZERO), entry.created_at].map(|at| times::local(at, zone));
     let file = entry.metadata.as_ref().filter(|found| !found.is_directory());
@@ -392,7 +392,7 @@ mod tests {
         let lines =
             [row("f", InodeType::File, 3 << 29), row("d", InodeType::Directory, 0)].map(|mut dead| {
                 dead.died_at = Some(Time(1_700_000_001_000_000_000));
-                dead_line_for_people(&dead, &TimeZone::UTC) + &dead.name_lossy()
+                dead_line_human_readable(&dead, &TimeZone::UTC) + &dead.name_lossy()
             });
         assert_eq!(
             [DEAD_HEADING, &lines[0], &lines[1]],

@@ -4,22 +4,22 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::context::CommandContext;
+use crate::failure::{CommandFailure, Outcome};
 
 /// Write manual pages, one per command, into a directory
 #[derive(Debug, Args)]
-pub struct Man {
+pub struct ManArgs {
     /// Directory to write to; created if missing
     #[arg(value_name = "DIR")]
     directory: PathBuf,
 }
 
-impl Man {
+impl ManArgs {
     #[allow(clippy::unused_async)]
-    pub async fn run(self, context: &Context) -> Outcome {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let written = std::fs::create_dir_all(&self.directory)
             .and_then(|()| clap_mangen::generate_to((context.command_line)(), &self.directory));
-        written.map_err(|error| Failure::io(self.directory.display(), &error))
+        written.map_err(|error| CommandFailure::io(self.directory.display(), &error))
     }
 }

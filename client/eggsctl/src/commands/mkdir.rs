@@ -7,13 +7,13 @@ use eggs_proto::InodeId;
 use eggs_proto::balance::SPREAD;
 use eggs_trees::{About, ClusterPath};
 
-use crate::context::{Context, failure, own_entry};
-use crate::failure::{Failure, Outcome};
+use crate::context::{CommandContext, failure, own_entry};
+use crate::failure::{CommandFailure, Outcome};
 use crate::modes::octal_mode;
 
 /// Create directories
 #[derive(Debug, Args)]
-pub struct Mkdir {
+pub struct MkdirArgs {
     /// Create missing parent directories too, all at once; an existing directory is not an error
     #[arg(short, long)]
     parents: bool,
@@ -35,8 +35,8 @@ pub struct Mkdir {
     paths: Vec<ClusterPath>,
 }
 
-impl Mkdir {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl MkdirArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let client = context.client().await?;
         for path in &self.paths {
             context.out.note(self.make(client, path).await)?;
@@ -48,7 +48,7 @@ impl Mkdir {
         let mark = Vec::from_iter(self.spread.then(|| (Bytes::from_static(SPREAD), Bytes::from("1"))));
         if !self.parents {
             if path.name().is_none() {
-                return Err(Failure::refused(path, "file exists"));
+                return Err(CommandFailure::refused(path, "file exists"));
             }
             let more = MoreAttributes { xattrs: mark, ..MoreAttributes::default() };
             let mut new = own_entry(client, path).more_attributes(more);
@@ -70,7 +70,10 @@ impl Mkdir {
 
 async fn remove_mark(client: &Client, path: &ClusterPath, directory: InodeId) -> Outcome {
     if directory == InodeId::ROOT {
-        return Err(Failure::refused(path, "the directories in the root are always on different shards"));
+        return Err(CommandFailure::refused(
+            path,
+            "the directories in the root are always on different shards",
+        ));
     }
     let remove_xattrs = vec![Bytes::from_static(SPREAD)];
     let changes = AttributeChanges { remove_xattrs, ..AttributeChanges::default() };

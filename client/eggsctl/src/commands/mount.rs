@@ -27,8 +27,8 @@ use tokio::io::AsyncReadExt as _;
 
 use crate::args::AtArg;
 use crate::cache::{CacheArgs, CacheDir, PeerArgs, duration_or_none, period};
-use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::context::CommandContext;
+use crate::failure::{CommandFailure, Outcome};
 use crate::logs::leave_terminal;
 
 const INTERRUPTED: &str = "interrupted before it was mounted";
@@ -43,7 +43,7 @@ const INTERRUPTED: &str = "interrupted before it was mounted";
 /// Users other than root need fusermount3 (package fuse3). In /etc/fstab a mount is a line like
 /// `127.0.0.1:5000:/PATH MOUNTPOINT eggsfs _netdev,allow_other 0 0`.
 #[derive(Debug, Args)]
-pub struct Mount {
+pub struct MountArgs {
     /// An empty directory on this host
     #[arg(value_name = "MOUNTPOINT")]
     mountpoint: PathBuf,
@@ -106,14 +106,14 @@ pub struct Mount {
     /// When namespace changes and small files become durable. With fsync, close does not wait for the
     /// cluster, and a crash loses the most recent changes
     #[arg(long, value_name = "WHEN", value_enum, default_value = "close")]
-    durable: When,
+    durable: DurabilityMode,
     /// Take no holds (delegations) on directories, not even for reading. The mount is slower, but other hosts
     /// never wait 6 s for a directory when the mount dies
     #[arg(long, conflicts_with = "durable")]
     no_holds: bool,
     /// The scope of flock and fcntl locks. In a read-only mount, locks are always local to this host
     #[arg(long, value_name = "WHERE", value_enum, default_value = "cluster")]
-    locks: Locks,
+    locks: LockScope,
     /// How long this mount's locks remain after it has died or been cut off
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = lock_ttl)]
     lock_ttl: Duration,
@@ -163,17 +163,17 @@ pub struct Mount {
 
     /// The role of this background process
     #[arg(long, hide = true, value_enum, conflicts_with = "foreground")]
-    process: Option<Process>,
+    process: Option<MountProcessRole>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Locks {
+enum LockScope {
     Cluster,
     Host,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum When {
+enum DurabilityMode {
     Close,
     Fsync,
 }
@@ -187,7 +187,7 @@ fn lock_ttl(text: &str) -> Result<Duration, String> {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Process {
+enum MountProcessRole {
     /// Supervises the child process.
     Parent,
     /// Serves the mount.
@@ -197,21 +197,21 @@ enum Process {
 }
 
 /// Converts the exit code of a child process into an outcome. The child has already printed its error.
-fn ended(code: Option<i32>) -> Outcome {
+fn exit_outcome(code: Option<i32>) -> Outcome {
     match code {
         Some(0) => Ok(()),
-        code => Err(Failure::Ended(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1))),
+        code => Err(CommandFailure::Ended(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1))),
     }
 }
 
-impl Mount {
+impl MountArgs {
     /// Returns whether the user ran this command. False in the processes that a mount spawns, which get all
     /// their settings as arguments.
     pub fn is_typed(&self) -> bool {
         self.process.is_none()
     }
 
-    pub async fn run(self, context: &Context) -> Outcome {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let stop = eggs_daemon::signal::shutdown().about("signals")?;
         match self.process {
             None if self.foreground => {
@@ -222,38 +222,38 @@ impl Mount {
                     self.serve(context, &stop, None).await
                 }
             }
-            Some(Process::Kept) => {
+            Some(MountProcessRole::Kept) => {
                 crate::logs::start(context.global.verbose.max(1));
                 self.serve(context, &stop, None).await
             }
             None => self.begin(context, &stop).await,
-            Some(Process::Parent) => self.look_after(context, &stop).await,
-            Some(Process::Child) => {
+            Some(MountProcessRole::Parent) => self.supervise(context, &stop).await,
+            Some(MountProcessRole::Child) => {
                 let log = self.begin_log(context)?;
                 self.serve(context, &stop, Some(&log)).await
             }
         }
     }
 
-    fn refused(&self, error: &io::Error) -> Failure {
-        Failure::io(self.mountpoint.display(), error)
+    fn refused(&self, error: &io::Error) -> CommandFailure {
+        CommandFailure::io(self.mountpoint.display(), error)
     }
 
-    fn unfit(&self, error: Unfit) -> Failure {
+    fn unfit(&self, error: Unfit) -> CommandFailure {
         match error {
             Unfit::Io(error) => self.refused(&error),
-            error => Failure::refused(self.mountpoint.display(), error),
+            error => CommandFailure::refused(self.mountpoint.display(), error),
         }
     }
 
     /// Starts the background processes, and waits until the mount is ready.
-    async fn begin(&self, context: &Context, stop: &CancellationToken) -> Outcome {
+    async fn begin(&self, context: &CommandContext, stop: &CancellationToken) -> Outcome {
         // Check the mountpoint here, because the background processes check the log path first. If the log is
         // below a mountpoint of `/` or `/var`, the error should blame the mountpoint.
         eggs_mount::prepare(&self.mountpoint).map_err(|error| self.unfit(error))?;
         let at = self.instant(context).await?;
         let command = std::env::current_exe()
-            .and_then(|program| self.command(&program, context, Process::Parent, at.as_deref()));
+            .and_then(|program| self.command(&program, context, MountProcessRole::Parent, at.as_deref()));
         let mut command = command.map_err(|error| self.refused(&error))?;
         // An inherited working directory would keep its file system from being unmounted.
         command.current_dir("/").stdin(Stdio::null()).stdout(Stdio::piped());
@@ -265,13 +265,13 @@ impl Mount {
                 read = stdout.read_to_end(&mut said) => drop(read.map_err(|error| self.refused(&error))?),
                 () = stop.cancelled() => {
                     eggs_mount::terminate(&parent);
-                    return Err(Failure::refused(self.mountpoint.display(), INTERRUPTED));
+                    return Err(CommandFailure::refused(self.mountpoint.display(), INTERRUPTED));
                 }
             }
         }
         if said.is_empty() {
             // The supervisor shares our standard error, so it has already printed its error.
-            return ended(parent.wait().await.map_err(|error| self.refused(&error))?.code());
+            return exit_outcome(parent.wait().await.map_err(|error| self.refused(&error))?.code());
         }
         context.out.bytes(&said)?;
         context.out.flush()
@@ -279,7 +279,7 @@ impl Mount {
 
     /// Resolves `--at` to an absolute time for child processes, so that `10min` means the same instant
     /// whenever a child starts.
-    async fn instant(&self, context: &Context) -> Outcome<Option<String>> {
+    async fn instant(&self, context: &CommandContext) -> Outcome<Option<String>> {
         if self.at.typed().is_none() {
             return Ok(None);
         }
@@ -291,8 +291,8 @@ impl Mount {
     fn command(
         &self,
         program: &Path,
-        context: &Context,
-        process: Process,
+        context: &CommandContext,
+        process: MountProcessRole,
         at: Option<&str>,
     ) -> io::Result<Command> {
         let global = &context.global;
@@ -302,15 +302,15 @@ impl Mount {
         command.arg("--shuckle").arg(global.shuckle().join(","));
         command.arg("--meta-ttl").arg(milliseconds(self.meta_ttl));
         command.arg("--grace").arg(milliseconds(self.grace));
-        command.arg("--locks").arg(if self.locks == Locks::Host { "host" } else { "cluster" });
+        command.arg("--locks").arg(if self.locks == LockScope::Host { "host" } else { "cluster" });
         command.arg("--lock-ttl").arg(milliseconds(self.lock_ttl));
         command.arg("--staging-size").arg(self.staging_size.to_string());
         command.arg("--prune-every").arg(milliseconds(self.prune_every)).args(self.cache.arguments());
         command.arg("--log-progress").arg(self.log_progress.to_string()).args(self.peers.arguments());
         command.arg("--process").arg(match process {
-            Process::Parent => "parent",
-            Process::Child => "child",
-            Process::Kept => "kept",
+            MountProcessRole::Parent => "parent",
+            MountProcessRole::Child => "child",
+            MountProcessRole::Kept => "kept",
         });
         let flags = [
             (self.read_only, "--read-only"),
@@ -324,7 +324,7 @@ impl Mount {
             (self.no_holds, "--no-holds"),
             (self.no_cache, "--no-cache"),
             (self.offline, "--offline"),
-            (self.durable == When::Fsync, "--durable=fsync"),
+            (self.durable == DurabilityMode::Fsync, "--durable=fsync"),
         ];
         command.args(flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)));
         let log = self.log.as_deref().map(std::path::absolute).transpose()?;
@@ -355,7 +355,7 @@ impl Mount {
     }
 
     /// Runs the background supervisor, which does not serve the mount itself.
-    async fn look_after(&self, context: &Context, stop: &CancellationToken) -> Outcome {
+    async fn supervise(&self, context: &CommandContext, stop: &CancellationToken) -> Outcome {
         // Start a new session, so that the terminal's signals and hangup do not reach this process.
         let _ = rustix::process::setsid();
         let log = self.begin_log(context)?;
@@ -366,21 +366,21 @@ impl Mount {
             drop(out);
             leave_terminal(&log)
         };
-        let child = |program: &Path| self.command(program, context, Process::Child, self.at.typed());
+        let child = |program: &Path| self.command(program, context, MountProcessRole::Child, self.at.typed());
         let status = eggs_mount::keep_running(child, self.grace, stop, ready).await;
-        ended(status.map_err(|error| self.refused(&error))?.code())
+        exit_outcome(status.map_err(|error| self.refused(&error))?.code())
     }
 
     /// Redirects this process's logs to the log file that all mounts share, and returns its path.
-    fn begin_log(&self, context: &Context) -> Outcome<PathBuf> {
+    fn begin_log(&self, context: &CommandContext) -> Outcome<PathBuf> {
         let path = self.log.clone().or_else(eggs_mount::default_log);
-        let path =
-            path.ok_or_else(|| Failure::Usage("HOME is not set; name a log file with --log".to_owned()))?;
+        let path = path
+            .ok_or_else(|| CommandFailure::Usage("HOME is not set; name a log file with --log".to_owned()))?;
         // If the mountpoint no longer exists, the child reports the error.
         let mountpoint = eggs_mount::full(&self.mountpoint).unwrap_or_else(|_| self.mountpoint.clone());
         eggs_mount::outside_mounts(&path, &mountpoint).about(path.display())?;
         let log = crate::logs::start_up(context.global.verbose, true);
-        log.go_on_in(&path).about(path.display())?;
+        log.switch_to_file(&path).about(path.display())?;
         Ok(path)
     }
 }
@@ -390,10 +390,10 @@ mod tests {
     use clap::Parser as _;
 
     use super::*;
-    use crate::command_line::{self as cli, Cli};
+    use crate::command_line::{self as cli, EggsctlCli};
 
     #[test]
-    fn the_unit_has_commands_that_are_understood() {
+    fn systemd_unit_command_line_parses() {
         let unit = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/systemd/eggs-mount@.service");
         let unit = std::fs::read_to_string(unit).unwrap();
         let command = |key: &str| {
@@ -401,7 +401,7 @@ mod tests {
             // Expand the variables as systemd does.
             let line = line.replace("$OPTIONS", "--allow-other").replace("${DIRECTORY}", "/");
             let line = line.replace("%f", "/mnt/data");
-            Cli::try_parse_from(line.split(' ')).unwrap().command
+            EggsctlCli::try_parse_from(line.split(' ')).unwrap().command
         };
         let cli::Command::Mount(mount) = command("ExecStart=") else { panic!("not mount") };
         assert!(mount.foreground && mount.allow_other && mount.mountpoint == Path::new("/mnt/data"));

@@ -17,13 +17,13 @@ use eggs_trees::{About, times};
 use serde::Serialize;
 
 use crate::args::{JsonFlag, shuckle_address};
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::failure::Outcome;
 use crate::output::{JsonPath, json_time, table};
 
 /// Maximum time to wait for the registry. It is short because users also list their mounts when the cluster
 /// is down.
-const ASK_MAX: Duration = Duration::from_secs(3);
+const REGISTRY_TIMEOUT: Duration = Duration::from_secs(3);
 const ALIVE: &str = "alive";
 const AWAY: &str = "away";
 const UNKNOWN: &str = "unknown";
@@ -32,7 +32,7 @@ const UNKNOWN: &str = "unknown";
 ///
 /// The mounts of this host are listed even if the cluster is unreachable.
 #[derive(Debug, Args)]
-pub struct Mounts {
+pub struct MountsArgs {
     /// List only the mounts of this host, without asking the cluster
     #[arg(long)]
     here: bool,
@@ -154,7 +154,7 @@ fn mounted_here() -> Outcome<Vec<JsonMount>> {
 
 /// Returns the registry addresses to query: the explicitly given addresses, else the addresses of a local
 /// mount, else the default.
-fn registry(context: &Context, here: &[JsonMount]) -> Vec<String> {
+fn registry(context: &CommandContext, here: &[JsonMount]) -> Vec<String> {
     let of_mount = |mount: &JsonMount| -> Option<Vec<String>> {
         let (addresses, _) = split_source(mount.source.as_bytes());
         let addresses = std::str::from_utf8(addresses?).ok()?;
@@ -166,11 +166,11 @@ fn registry(context: &Context, here: &[JsonMount]) -> Vec<String> {
     }
 }
 
-async fn ask(
+async fn fetch_mounts(
     shuckle: Vec<String>,
     timeout: Duration,
 ) -> Result<(KnownMounts, Vec<MountWarnings>), ClientError> {
-    let builder = Client::builder().addresses(shuckle).timeout(timeout.min(ASK_MAX));
+    let builder = Client::builder().addresses(shuckle).timeout(timeout.min(REGISTRY_TIMEOUT));
     builder.connect().await?.mounts_with_warnings().await
 }
 
@@ -191,13 +191,13 @@ fn add(mounts: &mut Vec<JsonMount>, heard: Vec<(KnownMount, MountWarnings)>) {
     }
 }
 
-impl Mounts {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl MountsArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let mut mounts = mounted_here()?;
         let mut now = Time::ZERO;
         let mut outcome = Ok(());
         if !self.here {
-            match ask(registry(context, &mounts), context.global.timeout()).await {
+            match fetch_mounts(registry(context, &mounts), context.global.timeout()).await {
                 Ok((list, warnings)) => {
                     now = list.now;
                     add(&mut mounts, list.mounts.into_iter().zip(warnings).collect());
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn the_registry_knows_how_the_mounts_of_other_users_are() {
+    fn registry_supplies_state_of_other_users_mounts() {
         let mut mounts =
             vec![JsonMount { state: UNKNOWN, process: None, ..JsonMount::heard(heard("a", "/m", true)) }];
         add(&mut mounts, vec![heard("a", "/m", false)]);

@@ -4,10 +4,10 @@ use clap::Args;
 use eggs_client::{Client, Refusal, Replace};
 use eggs_proto::Time;
 
-use crate::context::{Context, failure};
+use crate::context::{CommandContext, failure};
 use crate::destination::{inside, into_directory, split};
 use crate::exposure;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandFailure, Outcome};
 use eggs_trees::{About, ClusterPath, Trees, glob};
 
 /// Move or rename files, links and directories
@@ -16,7 +16,7 @@ use eggs_trees::{About, ClusterPath, Trees, glob};
 /// restored. A directory is never replaced. --exchange swaps two names atomically, so that both exist at all
 /// times. Between directories with different grants, SRC is copied and then deleted.
 #[derive(Debug, Args)]
-pub struct Mv {
+pub struct MvArgs {
     /// Refuse to replace a file
     #[arg(short = 'n', long)]
     no_clobber: bool,
@@ -34,8 +34,8 @@ pub struct Mv {
     paths: Vec<ClusterPath>,
 }
 
-impl Mv {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl MvArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let (sources, destination) = split(&self.paths)?;
         let client = context.client().await?;
         if self.exchange {
@@ -63,19 +63,19 @@ impl Mv {
 }
 
 async fn exchange(
-    (context, client): (&Context, &Client),
+    (context, client): (&CommandContext, &Client),
     sources: &[ClusterPath],
     destination: &ClusterPath,
 ) -> Outcome {
     let [source] = sources else {
-        return Err(Failure::Usage("--exchange takes two paths".to_owned()));
+        return Err(CommandFailure::Usage("--exchange takes two paths".to_owned()));
     };
     if source == destination {
-        return Err(Failure::refused(source, "source and destination are the same file"));
+        return Err(CommandFailure::refused(source, "source and destination are the same file"));
     }
     for path in [source, destination] {
         if path.means_directory() && !client.stat(path).await.about(path)?.is_directory() {
-            return Err(Failure::refused(format!("{path}/"), "not a directory"));
+            return Err(CommandFailure::refused(format!("{path}/"), "not a directory"));
         }
     }
     let (one, other) = tokio::join!(exposure::of(client, source), exposure::of(client, destination));
@@ -88,7 +88,7 @@ async fn exchange(
 
 /// Moves `source` to `destination`, or into it if `into` is set. Returns the new path.
 async fn move_one(
-    (context, client): (&Context, &Client),
+    (context, client): (&CommandContext, &Client),
     source: &ClusterPath,
     destination: &ClusterPath,
     into: bool,
@@ -96,11 +96,11 @@ async fn move_one(
 ) -> Outcome<ClusterPath> {
     let to = if into { inside(source, destination)? } else { destination.clone() };
     if source == &to || is_link_to(client, source, &to).await {
-        return Err(Failure::refused(source, "source and destination are the same file"));
+        return Err(CommandFailure::refused(source, "source and destination are the same file"));
     }
     // `mv file new/` is a mistake, `mv directory new/` is not.
     if destination.means_directory() && !into && !client.stat(source).await.about(source)?.is_directory() {
-        return Err(Failure::refused(format!("{destination}/"), "not a directory"));
+        return Err(CommandFailure::refused(format!("{destination}/"), "not a directory"));
     }
     let moved = client.rename(source.as_bytes(), to.as_bytes(), replace).await;
     let Err(error) = moved else { return Ok(to) };
@@ -120,7 +120,7 @@ async fn move_one(
                 && is_directory_itself(client, source).await
                 && !is_directory_itself(client, &to).await =>
         {
-            Failure::refused(&to, "not a directory")
+            CommandFailure::refused(&to, "not a directory")
         }
         // These errors concern the destination.
         Some(Refusal::Exists | Refusal::IsDirectory | Refusal::NotEmpty) => failure(&to, error),

@@ -10,8 +10,8 @@ use jiff::tz::TimeZone;
 use serde::Serialize;
 
 use crate::args::JsonFlag;
-use crate::context::{Context, failure};
-use crate::failure::{Failure, Outcome};
+use crate::context::{CommandContext, failure};
+use crate::failure::{CommandFailure, Outcome};
 use crate::moment;
 use crate::output::{JsonPath, json_time};
 
@@ -25,7 +25,7 @@ const NO_LIVING_FILE: &str =
 /// purge it or shorten its lock, not even an admin's. This is S3 object lock in compliance mode. The
 /// directory needs the policy object-lock.
 #[derive(Debug, Args)]
-pub struct ObjectLock {
+pub struct ObjectLockArgs {
     /// Lock the version for this time from now, or until this date: 30d, 12h, 2027-06-30
     #[arg(long = "for", value_name = "TIME", value_parser = moment::typed_lock)]
     lasts: Option<Duration>,
@@ -34,7 +34,7 @@ pub struct ObjectLock {
     yes: bool,
     /// Set or clear a legal hold. A legal hold has no end date, and any writer can clear it
     #[arg(long, value_name = "STATE")]
-    hold: Option<Hold>,
+    hold: Option<LegalHoldSetting>,
     /// A replaced or deleted version, by the id that `log` prints
     #[arg(long, value_name = "ID")]
     version_id: Option<String>,
@@ -46,7 +46,7 @@ pub struct ObjectLock {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Hold {
+enum LegalHoldSetting {
     On,
     Off,
 }
@@ -60,8 +60,8 @@ struct JsonLock {
     legal_hold: bool,
 }
 
-impl ObjectLock {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl ObjectLockArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         if !self.yes {
             moment::check_unconfirmed_lock(self.lasts)?;
         }
@@ -69,7 +69,7 @@ impl ObjectLock {
         let path = self.path.as_bytes();
         let version = self.version_id.as_deref();
         let failed = |error: ClientError| match version {
-            None if error.is_not_found() => Failure::refused(&self.path, NO_LIVING_FILE),
+            None if error.is_not_found() => CommandFailure::refused(&self.path, NO_LIVING_FILE),
             _ => failure(&self.path, error),
         };
         let mut change = LockChange::default();
@@ -80,7 +80,7 @@ impl ObjectLock {
             change = change.until(Time(until));
         }
         if let Some(hold) = self.hold {
-            change = change.legal_hold(hold == Hold::On);
+            change = change.legal_hold(hold == LegalHoldSetting::On);
         }
         if change != LockChange::default() {
             client.change_object_lock(path, version, change).await.map_err(failed)?;

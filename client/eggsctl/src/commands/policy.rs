@@ -10,7 +10,7 @@ use jiff::tz::TimeZone;
 use serde_json::{Value, json};
 
 use crate::args::JsonFlag;
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::failure::Outcome;
 use crate::output::{Out, count, json_time, size, with_path};
 use crate::prompt::{accept_risks, is_interactive};
@@ -24,7 +24,7 @@ use crate::prompt::{accept_risks, is_interactive};
 /// weekly, locked. Four control how long files and their S3 versions last: versioning, noncurrent, expire,
 /// object-lock.
 #[derive(Debug, Args)]
-pub struct Policy {
+pub struct PolicyArgs {
     #[command(subcommand)]
     command: PolicyCommand,
 }
@@ -123,8 +123,8 @@ struct PolicyUnset {
     kinds: Vec<Kinds>,
 }
 
-impl Policy {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl PolicyArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let trees = context.trees().await?;
         let (path, json, yes, change) = match self.command {
             PolicyCommand::Get { path, json } => {
@@ -162,7 +162,7 @@ impl Policy {
 }
 
 /// Prints the policies of a directory, or of all directories that match a pattern.
-async fn get(context: &Context, trees: &Trees, typed: &ClusterPath, json: bool) -> Outcome {
+async fn get(context: &CommandContext, trees: &Trees, typed: &ClusterPath, json: bool) -> Outcome {
     let paths = glob::expand(&trees.client().at(Time::ZERO), std::slice::from_ref(typed)).await?;
     // A pattern counts as a pattern even if it has only one match.
     let is_pattern = paths != [typed.clone()];
@@ -252,7 +252,7 @@ fn print_notes(out: &Out, path: &ClusterPath, changed: &PoliciesChanged, former:
             let minimum = humantime::format_duration(estimate.minimum);
             out.line(format_args!("note: the cluster keeps deleted files for at least {minimum}; `eggsctl purge` removes them sooner"))?;
         }
-        out.line(format_args!("note: {}", will_go(estimate)))?;
+        out.line(format_args!("note: {}", removal_note(estimate)))?;
     }
     for note in age_notes(&changed.policies.own, former) {
         out.line(format_args!("note: {note}"))?;
@@ -305,7 +305,7 @@ fn still_holds(FormerPolicy { name, text, until, .. }: &FormerPolicy) -> String 
     format!("{name}={text} still holds until {}", times::local(*until, &TimeZone::system()))
 }
 
-fn will_go(estimate: &Collectable) -> String {
+fn removal_note(estimate: &Collectable) -> String {
     let local = |at| times::local(at, &TimeZone::system());
     if estimate.names == 0 && !estimate.is_partial {
         let before = estimate.next.map(|next| format!(" before {}", local(next)));

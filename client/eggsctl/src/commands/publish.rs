@@ -9,9 +9,9 @@ use jiff::tz::TimeZone;
 use serde::Serialize;
 
 use crate::args::JsonFlag;
-use crate::context::{Context, failure};
+use crate::context::{CommandContext, failure};
 use crate::exposure;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandFailure, Outcome};
 use crate::output::{JsonPath, json_time};
 
 /// Atomically replace a directory or file with a finished one
@@ -30,7 +30,7 @@ use crate::output::{JsonPath, json_time};
 /// run it again: it removes the rest of the old tree, and if STAGING no longer exists, it prints since when
 /// the current DST has been there.
 #[derive(Debug, Args)]
-pub struct Publish {
+pub struct PublishArgs {
     /// The finished directory or file
     #[arg(value_name = "STAGING", value_parser = crate::args::path())]
     staging: ClusterPath,
@@ -64,8 +64,8 @@ struct JsonDropped {
     reason: String,
 }
 
-impl Publish {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl PublishArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let destination = &self.destination;
         let client = context.client().await?;
         let before = exposure::of(client, &self.staging).await;
@@ -79,7 +79,7 @@ impl Publish {
         Err(failure(&self.staging, error))
     }
 
-    fn print(&self, context: &Context, published: &Publication, fixed_path: &[u8]) -> Outcome {
+    fn print(&self, context: &CommandContext, published: &Publication, fixed_path: &[u8]) -> Outcome {
         for DroppedPolicy { path, policy, reason, .. } in &published.dropped {
             let path = escape(path);
             let what = if Setting::ALL.map(Setting::name).contains(policy) {
@@ -119,15 +119,18 @@ impl Publish {
         })
     }
 
-    fn refusal(&self, error: PublishError) -> Failure {
-        let Publish { staging, destination, .. } = self;
+    fn refusal(&self, error: PublishError) -> CommandFailure {
+        let PublishArgs { staging, destination, .. } = self;
         let local = |time| times::local(time, &TimeZone::system());
         match error {
             PublishError::NotStaged { since } => {
                 let age = since.map(|since| {
                     format!("; the present {destination} has been there since {}", local(since))
                 });
-                Failure::refused(staging, format!("no such file or directory{}", age.unwrap_or_default()))
+                CommandFailure::refused(
+                    staging,
+                    format!("no such file or directory{}", age.unwrap_or_default()),
+                )
             }
             PublishError::Interrupted { at } => {
                 let at = local(at);
@@ -136,16 +139,16 @@ impl Publish {
                     "an interrupted command exchanged this with {destination} at {at}: it is the old tree, and what was put into it \
                      since. `eggsctl rm -r {remove}` makes room for a new one"
                 );
-                Failure::refused(staging, reason)
+                CommandFailure::refused(staging, reason)
             }
             PublishError::NotDirectory => {
                 let reason = format!(
                     "is a directory, and only a directory can take its place; `eggsctl mv` moves {staging} into it"
                 );
-                Failure::refused(destination, reason)
+                CommandFailure::refused(destination, reason)
             }
             PublishError::Client(error) => failure(destination, error),
-            error => Failure::refused(destination, error.to_string()),
+            error => CommandFailure::refused(destination, error.to_string()),
         }
     }
 }

@@ -8,8 +8,8 @@ use eggs_trees::{ClusterPath, ErrorKind, Moment, Progress, PurgeOnly, PurgeOptio
 use serde::Serialize;
 
 use crate::args::{JsonFlag, SecretArgs};
-use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::context::CommandContext;
+use crate::failure::{CommandFailure, Outcome};
 use crate::output::{JsonPath, count, counts, size};
 use crate::progress;
 
@@ -30,7 +30,7 @@ use crate::progress;
 /// Without --yes, the command only counts what would be purged.
 #[derive(Debug, Args)]
 #[command(after_help = format!("Times are {}.", times::FORMS))]
-pub struct Purge {
+pub struct PurgeArgs {
     /// Purge only what was deleted longer ago than this: 12h, 30d, 6mo (6m is minutes), or before a date
     #[arg(long, value_name = "AGE", value_parser = crate::moment::typed_ago, conflicts_with = "before")]
     older_than: Option<Moment>,
@@ -39,7 +39,7 @@ pub struct Purge {
     before: Option<Moment>,
     /// Choose what to purge if PATH exists and also has deleted entries of the same name
     #[arg(long, value_name = "WHAT")]
-    only: Option<Only>,
+    only: Option<PurgeScopeArg>,
     /// Purge even files with an object lock or a legal hold. Needs the cluster secret
     #[arg(long)]
     break_locks: bool,
@@ -56,7 +56,7 @@ pub struct Purge {
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
-enum Only {
+enum PurgeScopeArg {
     /// The deleted entries with this name
     Name,
     /// The deleted entries in and below the directory that exists now
@@ -64,7 +64,7 @@ enum Only {
 }
 
 #[derive(Debug, Serialize)]
-struct JsonReport {
+struct JsonPurgeReport {
     #[serde(flatten)]
     path: JsonPath,
     /// False for a dry run, in which entries were only counted.
@@ -83,8 +83,8 @@ struct JsonReport {
     spared: BTreeMap<&'static str, u64>,
 }
 
-impl Purge {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl PurgeArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let progress = Progress::new();
         let trees = if self.break_locks {
             context.printing(&context.daemon(&self.secret).await?, |_, _| Ok(()))
@@ -100,27 +100,28 @@ impl Purge {
         let when = before
             .map(|at| format!(" deleted before {}", times::in_words(client.date_of(at), client.date())));
         let only = self.only.map(|only| match only {
-            Only::Name => PurgeOnly::Name,
-            Only::Below => PurgeOnly::Below,
+            PurgeScopeArg::Name => PurgeOnly::Name,
+            PurgeScopeArg::Below => PurgeOnly::Below,
         });
         let options =
             PurgeOptions::new().before(before).only(only).dry_run(!self.yes).break_locks(self.break_locks);
-        let (purged, error) = match progress::beside(&progress, trees.purge(&self.path, &options)).await {
-            Ok(purged) => (purged, None),
-            Err(failed)
-                if *failed.summary() == Purged::default()
-                    && failed.error().kind() != ErrorKind::Incomplete =>
-            {
-                return Err(failed.into());
-            }
-            Err(failed) => (*failed.summary(), Some(failed.into_parts().0)),
-        };
+        let (purged, error) =
+            match progress::with_name_count(&progress, trees.purge(&self.path, &options)).await {
+                Ok(purged) => (purged, None),
+                Err(failed)
+                    if *failed.summary() == Purged::default()
+                        && failed.error().kind() != ErrorKind::Incomplete =>
+                {
+                    return Err(failed.into());
+                }
+                Err(failed) => (*failed.summary(), Some(failed.into_parts().0)),
+            };
         let Purged { names, files, directories, refused, shared_files, shared_bytes, .. } = purged;
         let freed_bytes = purged.bytes.saturating_sub(shared_bytes);
         let words = self.summary(&purged, &when.unwrap_or_default(), error.is_some());
         if self.json.json {
             let path = JsonPath::of(self.path.as_bytes());
-            context.out.json(&JsonReport {
+            context.out.json(&JsonPurgeReport {
                 path,
                 done: self.yes,
                 names,
@@ -144,7 +145,7 @@ impl Purge {
             // the counts instead of the `Incomplete` error.
             Some(error) if self.yes || error.kind() != ErrorKind::Incomplete => Err(error.into()),
             _ if self.yes => Ok(()),
-            _ => Err(Failure::refused(&self.path, words)),
+            _ => Err(CommandFailure::refused(&self.path, words)),
         }
     }
 

@@ -5,9 +5,9 @@ use std::ffi::OsString;
 use clap::Args;
 use eggs_trees::{CopyOptions, Input};
 
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::destination::split;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandFailure, Outcome};
 use crate::{copies, progress};
 
 /// Copy local files and directories into the cluster
@@ -23,7 +23,7 @@ use crate::{copies, progress};
 /// If the copy is interrupted, run the same command again within an hour: files of 64 MiB or more resume
 /// where they stopped.
 #[derive(Debug, Args)]
-pub struct Put {
+pub struct PutArgs {
     /// Copy directories and everything in them
     #[arg(short, long, visible_short_alias = 'R')]
     recursive: bool,
@@ -35,11 +35,12 @@ pub struct Put {
     paths: Vec<OsString>,
 }
 
-impl Put {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl PutArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let (sources, destination) = split(&self.paths)?;
-        let destination = crate::args::typed_path(destination)
-            .map_err(|error| Failure::Usage(format!("destination '{}': {error}", destination.display())))?;
+        let destination = crate::args::typed_path(destination).map_err(|error| {
+            CommandFailure::Usage(format!("destination '{}': {error}", destination.display()))
+        })?;
         let inputs = sources.iter().map(|source| {
             if source == "-" {
                 Input::Stream("standard input".to_owned(), Box::new(tokio::io::stdin()))

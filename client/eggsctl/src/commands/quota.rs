@@ -8,8 +8,8 @@ use eggs_trees::{About as _, ClusterPath, sizes, times};
 use serde::Serialize;
 
 use crate::args::{self, JsonFlag};
-use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::context::CommandContext;
+use crate::failure::{CommandFailure, Outcome};
 use crate::output::{JsonPath, JsonStored, percent, size, stored_remark, table};
 use crate::stderr::warn;
 
@@ -23,7 +23,7 @@ const UNWARNED_BYTES_MIN: u64 = 1000;
 /// files, symbolic links and directories. Deleted files and old versions do not count, so `rm` frees quota
 /// immediately. A write that would exceed a quota is rejected; in a mount it fails with EDQUOT.
 #[derive(Debug, Args)]
-pub struct Quota {
+pub struct QuotaArgs {
     #[command(subcommand)]
     command: QuotaCommand,
 }
@@ -78,22 +78,22 @@ enum QuotaCommand {
 struct LimitArgs {
     /// Maximum number of bytes, as in 500M or 10G (powers of 1024), or none
     #[arg(long, value_name = "SIZE", value_parser = bytes)]
-    bytes: Option<Limit>,
+    bytes: Option<QuotaLimitArg>,
     /// Maximum number of files, symbolic links and directories, as in 500k or 1M (powers of 1000), or none
     #[arg(long, value_name = "N", value_parser = files)]
-    files: Option<Limit>,
+    files: Option<QuotaLimitArg>,
     /// Maximum bytes of deleted files and old versions, or none. Above this limit, the oldest that no
     /// snapshot keeps are removed permanently, regardless of the policy keep
     #[arg(long, value_name = "SIZE", value_parser = history)]
-    history: Option<Limit>,
+    history: Option<QuotaLimitArg>,
     /// Minimum number of parity blocks that writers may choose, or none. Both 4+2 and mirror3 have 2
     #[arg(long, value_name = "N", value_parser = parity)]
-    min_parity: Option<Limit>,
+    min_parity: Option<QuotaLimitArg>,
 }
 
 impl LimitArgs {
     const NONE: LimitArgs = {
-        let none = Some(Limit(None));
+        let none = Some(QuotaLimitArg(None));
         LimitArgs { bytes: none, files: none, history: none, min_parity: none }
     };
 
@@ -108,25 +108,25 @@ impl LimitArgs {
 
 /// A limit given on the command line: a number, or `none` for no limit.
 #[derive(Debug, Clone, Copy)]
-struct Limit(Option<u64>);
+struct QuotaLimitArg(Option<u64>);
 
-impl Limit {
-    fn parse(text: &str, number: fn(&str) -> Result<u64, String>) -> Result<Limit, String> {
+impl QuotaLimitArg {
+    fn parse(text: &str, number: fn(&str) -> Result<u64, String>) -> Result<QuotaLimitArg, String> {
         if matches!(text, "none" | "unlimited") {
-            return Ok(Limit(None));
+            return Ok(QuotaLimitArg(None));
         }
-        number(text).map(|number| Limit(Some(number))).map_err(|why| format!("{why}, or none"))
+        number(text).map(|number| QuotaLimitArg(Some(number))).map_err(|why| format!("{why}, or none"))
     }
 }
 
-fn bytes(text: &str) -> Result<Limit, String> {
+fn bytes(text: &str) -> Result<QuotaLimitArg, String> {
     if text.parse::<u64>().is_ok_and(|bytes| (1..UNWARNED_BYTES_MIN).contains(&bytes)) {
         warn(&format!("{text} has no unit, so it means {text} bytes; write {text}B, or {text}M, {text}G"));
     }
-    Limit::parse(text, sizes::typed)
+    QuotaLimitArg::parse(text, sizes::typed)
 }
 
-fn history(text: &str) -> Result<Limit, String> {
+fn history(text: &str) -> Result<QuotaLimitArg, String> {
     bytes(text).map_err(|why| match times::parse_duration(text) {
         Ok(_) => {
             format!("this limit is a size, as in 10G; for a time, run `eggsctl policy set PATH keep={text}`")
@@ -135,12 +135,13 @@ fn history(text: &str) -> Result<Limit, String> {
     })
 }
 
-fn files(text: &str) -> Result<Limit, String> {
-    Limit::parse(text, args::count)
+fn files(text: &str) -> Result<QuotaLimitArg, String> {
+    QuotaLimitArg::parse(text, args::count)
 }
 
-fn parity(text: &str) -> Result<Limit, String> {
-    let is_possible = |limit: &Limit| limit.0.is_none_or(|parity| parity <= u64::from(PARITY_BLOCKS_MAX));
+fn parity(text: &str) -> Result<QuotaLimitArg, String> {
+    let is_possible =
+        |limit: &QuotaLimitArg| limit.0.is_none_or(|parity| parity <= u64::from(PARITY_BLOCKS_MAX));
     let limit = files(text).ok().filter(is_possible);
     limit.ok_or_else(|| {
         format!("'{text}' is not a number of parity blocks; use 0 to {PARITY_BLOCKS_MAX}, or none")
@@ -188,7 +189,7 @@ fn json_quota((path, usage): &Row) -> JsonQuota {
     }
 }
 
-fn print(context: &Context, rows: &[Row]) -> Outcome {
+fn print(context: &CommandContext, rows: &[Row]) -> Outcome {
     if let Some(remark) = rows.iter().find_map(|(_, usage)| stored_remark(usage)) {
         context.out.remark(remark);
     }
@@ -221,11 +222,11 @@ fn print(context: &Context, rows: &[Row]) -> Outcome {
     Ok(())
 }
 
-impl Quota {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl QuotaArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         match self.command {
             QuotaCommand::Set { path, limits, yes, json } => {
-                if let (Some(Limit(Some(limit))), false) = (limits.history, yes) {
+                if let (Some(QuotaLimitArg(Some(limit))), false) = (limits.history, yes) {
                     check_history_fits(context, &path, limit).await?;
                 }
                 set(context, &path, limits).await?;
@@ -242,7 +243,7 @@ impl Quota {
 }
 
 /// Fails if the directory has more history than `limit`, so that a typo cannot destroy history.
-async fn check_history_fits(context: &Context, path: &ClusterPath, limit: u64) -> Outcome {
+async fn check_history_fits(context: &CommandContext, path: &ClusterPath, limit: u64) -> Outcome {
     let past_bytes = context.trees().await?.usage(path).await?.usage.past_bytes;
     if past_bytes <= limit {
         return Ok(());
@@ -252,10 +253,10 @@ async fn check_history_fits(context: &Context, path: &ClusterPath, limit: u64) -
         size(past_bytes),
         size(past_bytes - limit)
     );
-    Err(Failure::refused(path, reason))
+    Err(CommandFailure::refused(path, reason))
 }
 
-async fn set(context: &Context, path: &ClusterPath, change: LimitArgs) -> Outcome {
+async fn set(context: &CommandContext, path: &ClusterPath, change: LimitArgs) -> Outcome {
     let client = context.client().await?;
     let directory = client.directory(path).await.about(path)?;
     let nearest = eggs_proto::totals::quotas(directory.policies()).first();
@@ -278,7 +279,7 @@ async fn set(context: &Context, path: &ClusterPath, change: LimitArgs) -> Outcom
     Ok(())
 }
 
-async fn get(context: &Context, path: &ClusterPath, json: bool) -> Outcome {
+async fn get(context: &CommandContext, path: &ClusterPath, json: bool) -> Outcome {
     let trees = context.trees().await?;
     let real = context.client().await?.real_path(path).await.about(path)?;
     let mut rows = trees.quotas_over(path).await?;
@@ -292,7 +293,7 @@ async fn get(context: &Context, path: &ClusterPath, json: bool) -> Outcome {
     context.out.json(&JsonQuota { above, ..json_quota(&rows[0]) })
 }
 
-async fn list(context: &Context, path: &ClusterPath, json: bool) -> Outcome {
+async fn list(context: &CommandContext, path: &ClusterPath, json: bool) -> Outcome {
     let quotas = context.trees().await?.quotas(path).await?;
     let rows = quotas.into_iter().map(|(path, usage)| (path.to_bytes(), usage)).collect::<Vec<_>>();
     if json {

@@ -8,8 +8,8 @@ use eggs_embedded::{Fates, LastHost, LastHostError};
 use serde::Serialize;
 
 use crate::args::JsonFlag;
-use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::context::CommandContext;
+use crate::failure::{CommandFailure, Outcome};
 use crate::output::{Out, count, table};
 
 /// Recover the metadata from one host when most hosts are permanently lost
@@ -24,7 +24,7 @@ use crate::output::{Out, count, table};
 ///
 /// Example: eggsctl recover /var/lib/eggsfs --lost eggs2 --lost eggs3
 #[derive(Debug, Args)]
-pub struct Recover {
+pub struct RecoverArgs {
     /// The data directory of this host, with the directories shuckle, shard and crossdir
     #[arg(value_name = "DIR")]
     data: PathBuf,
@@ -63,14 +63,14 @@ struct JsonHost {
     lost: bool,
 }
 
-impl Recover {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl RecoverArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let on_data = |error| match error {
-            LastHostError::Io(error) => Failure::io(self.data.display(), &error),
+            LastHostError::Io(error) => CommandFailure::io(self.data.display(), &error),
             LastHostError::UnknownHost { ref host, .. } | LastHostError::NotLost { ref host, .. } => {
-                Failure::refused(host, &error)
+                CommandFailure::refused(host, &error)
             }
-            error => Failure::refused(self.data.display(), error),
+            error => CommandFailure::refused(self.data.display(), error),
         };
         let host = LastHost::open(&self.data).await.map_err(on_data)?;
         let lost: BTreeSet<String> = self.lost.iter().cloned().collect();

@@ -10,13 +10,13 @@ use eggs_trees::path::escape;
 use pb::JanitorTaskKind as Kind;
 
 use crate::args::JsonFlag;
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::failure::Outcome;
 use crate::output::{size, table};
 use crate::tables::unreachable;
 
 /// Interval at which `--watch` prints the table.
-const WATCH: Duration = Duration::from_secs(1);
+const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Show what the janitor does: repair, scrub, balancing, spreading, garbage collection, jobs
 ///
@@ -26,7 +26,7 @@ const WATCH: Duration = Duration::from_secs(1);
 /// eggsctl repairs --watch
 #[derive(Debug, Args)]
 #[command(visible_alias = "repair")]
-pub struct Repairs {
+pub struct RepairsArgs {
     #[command(flatten)]
     json: JsonFlag,
     /// Print again every second until interrupted
@@ -34,8 +34,8 @@ pub struct Repairs {
     watch: bool,
 }
 
-impl Repairs {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl RepairsArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let client = context.client().await?;
         loop {
             let map = heard_map(client).await?;
@@ -48,7 +48,7 @@ impl Repairs {
             if !self.watch {
                 return Ok(());
             }
-            tokio::time::sleep(WATCH).await;
+            tokio::time::sleep(WATCH_INTERVAL).await;
         }
     }
 }
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_janitor_it_is_said() {
+    fn missing_janitor_is_reported() {
         assert!(text(&pb::ClusterMapReply::default()).contains("no janitor"));
     }
 }

@@ -8,13 +8,13 @@ use std::path::PathBuf;
 
 use clap::Args;
 use clap::builder::{OsStringValueParser, PathBufValueParser, TypedValueParser as _};
-use eggs_backup::{Error, Line, Prepared, Progress};
+use eggs_backup::{BackupLine, Error, PreparedRestore, RestoreProgress};
 use eggs_cloud::Address;
 use eggs_trees::times::{self, Typed};
 
 use crate::args::JsonFlag;
-use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::context::CommandContext;
+use crate::failure::{CommandFailure, Outcome};
 use crate::global::{DEFAULT_DATA, data_directory};
 use crate::{prompt, restoring};
 
@@ -34,11 +34,11 @@ use crate::{prompt, restoring};
 ///
 /// Example: eggsctl restore /mnt/a /mnt/b /mnt/c /mnt/d --data /srv/eggs
 #[derive(Debug, Args)]
-pub struct Restore {
+pub struct RestoreArgs {
     /// The directory of a disk, or a bucket, as in s3://bucket/prefix. Empty directories and dead disks are
     /// skipped
     #[arg(value_name = "DISK", required = true, value_parser = OsStringValueParser::new().try_map(place))]
-    places: Vec<Place>,
+    places: Vec<RestoreSourceArg>,
     #[arg(long, env = "EGGS_DATA", value_name = "DIR", help = format!("Data directory of the restored cluster. What is left of the old one there is moved aside [default: {}]", DEFAULT_DATA), value_parser = PathBufValueParser::new().try_map(eggs_daemon::args::folder))]
     data: Option<PathBuf>,
     /// Restore the last backup up to this time, instead of the newest: 2h (ago), 'yesterday 18:00', RFC 3339.
@@ -65,14 +65,14 @@ pub struct Restore {
 }
 
 #[derive(Debug, Clone)]
-enum Place {
+enum RestoreSourceArg {
     Disk(PathBuf),
     Bucket(Address),
 }
 
-impl Restore {
-    pub async fn run(self, context: &Context) -> Outcome {
-        let progress = Progress::default();
+impl RestoreArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
+        let progress = RestoreProgress::default();
         let prepared = self.prepare(context, &progress).await?;
         let plan = prepared.plan().clone();
         let out = &context.out;
@@ -82,7 +82,7 @@ impl Restore {
         }
         let is_confirmed = self.is_confirmed().await?;
         if is_confirmed {
-            restoring::showing(&progress, prepared.commit(&progress)).await?;
+            restoring::with_progress(&progress, prepared.commit(&progress)).await?;
         }
         match (self.json.json, is_confirmed) {
             (true, _) => out.json(&report::json(&plan, &self.cloud, is_confirmed)),
@@ -92,7 +92,11 @@ impl Restore {
     }
 
     /// Prepares the restore. If several lines of backups have diverged, asks the user to choose one.
-    async fn prepare(&self, context: &Context, progress: &Progress) -> Outcome<Prepared> {
+    async fn prepare(
+        &self,
+        context: &CommandContext,
+        progress: &RestoreProgress,
+    ) -> Outcome<PreparedRestore> {
         let mut restore = self.request()?;
         let preparing = async {
             match restore.prepare(progress).await {
@@ -100,31 +104,32 @@ impl Restore {
                 prepared => prepared.map(Ok),
             }
         };
-        match restoring::showing(progress, preparing).await? {
+        match restoring::with_progress(progress, preparing).await? {
             Ok(prepared) => return Ok(prepared),
             Err(lines) => restore.line = Some(ask_for_line(context, &lines).await?),
         }
-        Ok(restoring::showing(progress, restore.prepare(progress)).await?)
+        Ok(restoring::with_progress(progress, restore.prepare(progress)).await?)
     }
 
     fn may_ask(&self) -> bool {
         !self.yes && !self.json.json && std::io::stdin().is_terminal()
     }
 
-    fn request(&self) -> Outcome<eggs_backup::Restore> {
+    fn request(&self) -> Outcome<eggs_backup::RestoreOptions> {
         let mut disks = Vec::new();
         let mut addresses = Vec::new();
         for place in self.places.iter().cloned() {
             match place {
-                Place::Disk(path) => disks.push(path),
-                Place::Bucket(address) => addresses.push(address),
+                RestoreSourceArg::Disk(path) => disks.push(path),
+                RestoreSourceArg::Bucket(address) => addresses.push(address),
             }
         }
-        let at = self.at.as_ref().map(|at| at.past(times::now())).transpose().map_err(Failure::Usage)?;
-        let buckets =
-            eggs_embedded::open_buckets(&addresses, &self.cloud).map_err(|why| Failure::refused("", why))?;
+        let at =
+            self.at.as_ref().map(|at| at.past(times::now())).transpose().map_err(CommandFailure::Usage)?;
+        let buckets = eggs_embedded::open_buckets(&addresses, &self.cloud)
+            .map_err(|why| CommandFailure::refused("", why))?;
         let data = data_directory(self.data.as_deref())?;
-        Ok(eggs_backup::Restore {
+        Ok(eggs_backup::RestoreOptions {
             data,
             disks,
             buckets,
@@ -144,12 +149,12 @@ impl Restore {
         if prompt::yes("Restore the cluster?").await? {
             Ok(true)
         } else {
-            Err(Failure::refused("", "not confirmed: nothing was changed"))
+            Err(CommandFailure::refused("", "not confirmed: nothing was changed"))
         }
     }
 }
 
-async fn ask_for_line(context: &Context, lines: &[Line]) -> Outcome<usize> {
+async fn ask_for_line(context: &CommandContext, lines: &[BackupLine]) -> Outcome<usize> {
     context.out.line("Several lines of backups compete, and each may have changes that the others lack:")?;
     lines.iter().try_for_each(|line| context.out.line(format_args!("  {line}")))?;
     context.out.flush()?;
@@ -158,14 +163,14 @@ async fn ask_for_line(context: &Context, lines: &[Line]) -> Outcome<usize> {
             return Ok(line.number);
         }
     }
-    Err(Failure::refused("", "no line was chosen: nothing was changed"))
+    Err(CommandFailure::refused("", "no line was chosen: nothing was changed"))
 }
 
 /// Parses a `DISK` argument for clap. A bucket may also be written in the syntax of `up --disk`.
-fn place(typed: OsString) -> Result<Place, String> {
+fn place(typed: OsString) -> Result<RestoreSourceArg, String> {
     if !Address::is_meant(typed.as_encoded_bytes()) {
-        return Ok(Place::Disk(typed.into()));
+        return Ok(RestoreSourceArg::Disk(typed.into()));
     }
     let text = OsStr::to_string_lossy(&typed);
-    eggs_embedded::bucket(&text).or_else(|_| text.parse()).map(Place::Bucket)
+    eggs_embedded::bucket(&text).or_else(|_| text.parse()).map(RestoreSourceArg::Bucket)
 }

@@ -9,8 +9,8 @@ use eggs_trees::path::escape;
 use eggs_trees::{About, ClusterPath};
 
 use crate::args::{JsonFlag, SecretArgs};
-use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::context::CommandContext;
+use crate::failure::{CommandFailure, Outcome};
 use crate::output::{size, table};
 use crate::tables;
 
@@ -22,7 +22,7 @@ use crate::tables;
 /// needs. Examples: eggsctl restripe /archive --wait; eggsctl restripe ls; eggsctl restripe cancel 3
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
-pub struct Restripe {
+pub struct RestripeArgs {
     #[command(subcommand)]
     command: Option<RestripeCommand>,
     /// The directory
@@ -55,8 +55,8 @@ enum RestripeCommand {
     },
 }
 
-impl Restripe {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl RestripeArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         match (&self.command, &self.path) {
             (Some(RestripeCommand::Ls(list)), _) => {
                 let map = heard_map(context.client().await?).await?;
@@ -70,11 +70,11 @@ impl Restripe {
                 print(context, &[job], json.json)
             }
             (None, Some(path)) => self.begin(context, path).await,
-            (None, None) => Err(Failure::Usage("a directory is required".to_owned())),
+            (None, None) => Err(CommandFailure::Usage("a directory is required".to_owned())),
         }
     }
 
-    async fn begin(&self, context: &Context, path: &ClusterPath) -> Outcome {
+    async fn begin(&self, context: &CommandContext, path: &ClusterPath) -> Outcome {
         let client = context.admin(&self.secret).await?;
         // Follow symbolic links, as `policy set` does.
         let found = client.directory(path.as_bytes()).await.about(path)?;
@@ -87,7 +87,7 @@ impl Restripe {
     }
 }
 
-fn print(context: &Context, jobs: &[pb::Job], json: bool) -> Outcome {
+fn print(context: &CommandContext, jobs: &[pb::Job], json: bool) -> Outcome {
     if json {
         context.out.json(&jobs.iter().map(Job::of).collect::<Vec<_>>())
     } else if jobs.is_empty() {
@@ -115,7 +115,7 @@ fn print(context: &Context, jobs: &[pb::Job], json: bool) -> Outcome {
     }
 }
 
-fn explain_spared(context: &Context, job: &Job) {
+fn explain_spared(context: &CommandContext, job: &Job) {
     for need in Need::ALL {
         if let Some(&files) = job.files_spared.get(need.name()) {
             let files = count(files, "file", "files");

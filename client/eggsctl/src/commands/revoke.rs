@@ -8,8 +8,8 @@ use eggs_proto::InodeId;
 use eggs_trees::{About, ClusterPath};
 
 use crate::args::SecretArgs;
-use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::context::CommandContext;
+use crate::failure::{CommandFailure, Outcome};
 use crate::roles::or_group;
 
 /// Timeout for checking whether the user still has access through a group. The check is skipped after this
@@ -22,7 +22,7 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 /// directories above and below. If several grants have the same path, PATH means the directory that is there
 /// now, and --inode can select any of them.
 #[derive(Debug, Args)]
-pub struct Revoke {
+pub struct RevokeArgs {
     /// The user's name, as `eggsctl user ls` prints it, or group:NAME
     #[arg(value_name = "USER")]
     user: String,
@@ -36,8 +36,8 @@ pub struct Revoke {
     secret: SecretArgs,
 }
 
-impl Revoke {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl RevokeArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let client = context.admin(&self.secret).await?;
         let refused = |error: eggs_trees::Error| or_group(error.into(), &self.user);
         match (self.path, self.inode) {
@@ -53,7 +53,7 @@ impl Revoke {
                 Ok(())
             }
             (None, Some(inode)) => client.revoke_inode(&self.user, inode).await.about(inode).map_err(refused),
-            (None, None) => Err(Failure::Usage("PATH or --inode is needed".to_owned())),
+            (None, None) => Err(CommandFailure::Usage("PATH or --inode is needed".to_owned())),
         }
     }
 }

@@ -4,8 +4,8 @@ use clap::Args;
 use eggs_proto::Time;
 use eggs_trees::{ClusterPath, RemoveOptions, Trees, glob};
 
-use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::context::CommandContext;
+use crate::failure::{CommandFailure, Outcome};
 use crate::prompt;
 
 /// Remove files, links and (with -r) directories
@@ -13,7 +13,7 @@ use crate::prompt;
 /// Removed files can be restored with `eggsctl undelete`, for as long as the policy `keep` of their directory
 /// says. `eggsctl ls --dead` lists them.
 #[derive(Debug, Args)]
-pub struct Rm {
+pub struct RmArgs {
     /// Remove directories and everything in them
     #[arg(short, long, visible_short_alias = 'R')]
     recursive: bool,
@@ -36,8 +36,8 @@ pub struct Rm {
     paths: Vec<ClusterPath>,
 }
 
-impl Rm {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl RmArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         if self.paths.is_empty() {
             return Ok(());
         }
@@ -61,7 +61,10 @@ impl Rm {
             return if trees.remove_unfinished(path).await? || self.force {
                 Ok(())
             } else {
-                Err(Failure::refused(path, "no interrupted copy to it was started by this user on this host"))
+                Err(CommandFailure::refused(
+                    path,
+                    "no interrupted copy to it was started by this user on this host",
+                ))
             };
         }
         trees

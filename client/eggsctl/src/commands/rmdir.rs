@@ -3,14 +3,14 @@
 use clap::Args;
 use eggs_trees::{About, ClusterPath};
 
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::failure::Outcome;
 
 /// Remove empty directories
 ///
 /// `eggsctl undelete` restores them. `eggsctl ls --dead` of the parent directory lists them.
 #[derive(Debug, Args)]
-pub struct Rmdir {
+pub struct RmdirArgs {
     /// Remove the parent directories too, as long as they are empty
     #[arg(short, long)]
     parents: bool,
@@ -19,8 +19,8 @@ pub struct Rmdir {
     paths: Vec<ClusterPath>,
 }
 
-impl Rmdir {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl RmdirArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let client = context.client().await?;
         for path in &self.paths {
             let mut path = path.clone();

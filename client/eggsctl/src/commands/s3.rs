@@ -8,10 +8,10 @@ use rustix::process::{getgid, getuid};
 use serde_json::{Value, json};
 
 use crate::args::{JsonFlag, SecretArgs};
-use crate::context::{Context, failure};
-use crate::failure::{Failure, Outcome};
+use crate::context::{CommandContext, failure};
+use crate::failure::{CommandFailure, Outcome};
 use crate::output::{extend, json_time, table};
-use crate::roles::TypedRole;
+use crate::roles::ClusterRoleArg;
 use crate::roles::state;
 use crate::start_notes;
 
@@ -23,7 +23,7 @@ const ENDPOINT: &str = "http://127.0.0.1:9000";
 ///
 /// `eggsctl up --s3` and `eggs-s3` serve the S3 API. Buckets are directories, and object keys are paths.
 #[derive(Debug, Args)]
-pub struct S3 {
+pub struct S3Args {
     #[command(subcommand)]
     command: S3Command,
 }
@@ -33,11 +33,11 @@ enum S3Command {
     /// Manage access keys: your own, or as an admin the keys of all users. A key has its user's rights in
     /// directories
     #[command(subcommand)]
-    Key(KeyCommand),
+    Key(AccessKeyCommand),
 }
 
 #[derive(Debug, Subcommand)]
-enum KeyCommand {
+enum AccessKeyCommand {
     /// Create an access key, and print it as a profile for ~/.aws/config
     ///
     /// The secret cannot be printed again. In a cluster without users, the user is added as a writer.
@@ -64,7 +64,7 @@ struct KeyAdd {
     user: Option<String>,
     /// Add the user with this role, and without a login, if there is no such user
     #[arg(long, value_name = "ROLE", value_enum)]
-    role: Option<TypedRole>,
+    role: Option<ClusterRoleArg>,
     /// The directory whose children are the buckets
     #[arg(long, value_name = "PATH", value_parser = crate::args::path(), default_value = "/")]
     root: ClusterPath,
@@ -113,13 +113,13 @@ fn profile_name(typed: &str) -> Result<String, &'static str> {
     is_valid.then(|| typed.to_owned()).ok_or("a short name of letters, digits and . _ - @ is expected")
 }
 
-impl S3 {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl S3Args {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let S3Command::Key(command) = self.command;
         match command {
-            KeyCommand::Add(add) => add.run(context).await,
-            KeyCommand::List(list) => list.run(context).await,
-            KeyCommand::Rm { id, secret } => context
+            AccessKeyCommand::Add(add) => add.run(context).await,
+            AccessKeyCommand::List(list) => list.run(context).await,
+            AccessKeyCommand::Rm { id, secret } => context
                 .admin(&secret)
                 .await?
                 .remove_access_key(&id)
@@ -130,12 +130,12 @@ impl S3 {
 }
 
 impl KeyAdd {
-    async fn run(self, context: &Context) -> Outcome {
+    async fn run(self, context: &CommandContext) -> Outcome {
         let client = context.admin(&self.secret).await?;
         let out = &context.out;
         let user = self.user.as_ref().or(client.login().map(|login| &login.name));
         let user =
-            user.ok_or_else(|| Failure::Usage("USER is needed, since you have no login".to_owned()))?;
+            user.ok_or_else(|| CommandFailure::Usage("USER is needed, since you have no login".to_owned()))?;
         // Resolve the root first, so that an invalid root fails before a user is added.
         let policies = client.policies(&self.root).await.about(&self.root)?.effective;
         let (uid, gid) = self.owner(self.ensure_user(context, client, user).await?);
@@ -213,7 +213,7 @@ impl KeyAdd {
     /// name does not get write access everywhere.
     async fn ensure_user(
         &self,
-        context: &Context,
+        context: &CommandContext,
         client: &Client,
         name: &str,
     ) -> Outcome<Option<(u32, u32)>> {
@@ -227,13 +227,13 @@ impl KeyAdd {
             (Some(user), Some(role)) if user.role != role => {
                 let why =
                     format!("the user has the role {}; `eggsctl user role` changes it", user.role.name());
-                return Err(Failure::refused(name, why));
+                return Err(CommandFailure::refused(name, why));
             }
             (Some(user), _) => return Ok(user.owner),
             (None, Some(role)) => role,
             (None, None) if users.is_empty() => UserRole::Writer.into(),
             (None, None) => {
-                return Err(Failure::refused(name, "there is no such user; add one with --role ROLE"));
+                return Err(CommandFailure::refused(name, "there is no such user; add one with --role ROLE"));
             }
         };
         client.add_user_as(name, role).await.about(name)?;
@@ -252,7 +252,7 @@ async fn endpoint_of_up(client: &Client) -> Option<String> {
 }
 
 impl KeyList {
-    async fn run(self, context: &Context) -> Outcome {
+    async fn run(self, context: &CommandContext) -> Outcome {
         let client = context.admin(&self.secret).await?;
         let keys = client.access_keys(self.user.as_deref()).await?;
         let keys = DirectoryPaths::new(client).of_keys(keys).await?;

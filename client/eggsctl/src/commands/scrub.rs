@@ -7,8 +7,8 @@ use pb::JanitorTaskKind::JanitorTaskScrub;
 use serde::Serialize;
 
 use crate::args::{JsonFlag, SecretArgs};
-use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::context::CommandContext;
+use crate::failure::{CommandFailure, Outcome};
 use crate::output::count;
 use crate::tables;
 
@@ -18,7 +18,7 @@ use crate::tables;
 /// repairs bad blocks. If disks are given, it checks all of their blocks now; only an admin can request that.
 /// Example: eggsctl scrub; eggsctl scrub /disks/1 --wait
 #[derive(Debug, Args)]
-pub struct Scrub {
+pub struct ScrubArgs {
     /// Disks to check now, by the id that `eggsctl disk ls` prints, by HOST:/PATH, or by the directory if
     /// only one disk has it
     #[arg(value_name = "DISK")]
@@ -47,13 +47,16 @@ struct JsonScrub {
     disks: Vec<Disk>,
 }
 
-impl Scrub {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl ScrubArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let client =
             if self.disks.is_empty() { context.client().await? } else { context.admin(&self.secret).await? };
         let mut map = heard_map(client).await?;
         if !map.janitor.as_ref().is_some_and(|janitor| janitor.alive) {
-            return Err(Failure::refused("", "no janitor is alive: nothing is checked (start eggs-janitor)"));
+            return Err(CommandFailure::refused(
+                "",
+                "no janitor is alive: nothing is checked (start eggs-janitor)",
+            ));
         }
         let ids = self.disks.iter().map(|typed| disks::find(&map, typed)).collect::<Result<Vec<_>, _>>()?;
         if !ids.is_empty() {
@@ -67,7 +70,7 @@ impl Scrub {
     }
 
     /// Prints the progress of scrub. `started` lists the disks whose scrub this command has started.
-    fn print(&self, context: &Context, map: &pb::ClusterMapReply, started: &[u64]) -> Outcome {
+    fn print(&self, context: &CommandContext, map: &pb::ClusterMapReply, started: &[u64]) -> Outcome {
         let mut tasks = map.janitor.iter().flat_map(|janitor| &janitor.tasks);
         let task = tasks.find(|task| task.kind() == JanitorTaskScrub).cloned().unwrap_or_default();
         let bad_blocks = map.block_services.iter().map(|info| info.reported_blocks).sum::<u64>();

@@ -7,7 +7,7 @@ use eggs_report::view::{View, all_groups, is_settled, lag, wanted};
 use eggs_report::{Error, GroupReplicas, ReplicaChange};
 
 use crate::args::{JsonFlag, SecretArgs};
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::failure::Outcome;
 use crate::output::table;
 use crate::tables;
@@ -18,7 +18,7 @@ use crate::tables;
 /// hosts. The cluster maintains the number of replicas and spreads them automatically. You need these
 /// commands only to override that placement.
 #[derive(Debug, Args)]
-pub struct Shard {
+pub struct ShardArgs {
     #[command(subcommand)]
     command: ShardCommand,
 }
@@ -30,8 +30,8 @@ enum ShardCommand {
     /// Example: eggsctl shard replicas 0-15,crossdir
     #[command(visible_aliases = ["ls", "list"])]
     Replicas {
-        #[arg(value_name = "SHARD", value_parser = Groups::parse, help = format!("{GROUPS_HELP} [default: all]"))]
-        groups: Vec<Groups>,
+        #[arg(value_name = "SHARD", value_parser = GroupSelection::parse, help = format!("{GROUPS_HELP} [default: all]"))]
+        groups: Vec<GroupSelection>,
         #[command(flatten)]
         json: JsonFlag,
     },
@@ -69,19 +69,19 @@ enum ShardCommand {
 
 #[derive(Debug, Args)]
 struct OneHost {
-    #[arg(value_name = "SHARD", value_parser = Groups::parse, help = GROUPS_HELP)]
-    groups: Groups,
+    #[arg(value_name = "SHARD", value_parser = GroupSelection::parse, help = GROUPS_HELP)]
+    groups: GroupSelection,
     /// The host, by name: `eggsctl host ls` lists them
     #[arg(value_name = "HOST")]
     host: String,
     #[command(flatten)]
-    change: Change,
+    change: ReplicaChangeArgs,
 }
 
 #[derive(Debug, Args)]
 struct TwoHosts {
-    #[arg(value_name = "SHARD", value_parser = Groups::parse, help = GROUPS_HELP)]
-    groups: Groups,
+    #[arg(value_name = "SHARD", value_parser = GroupSelection::parse, help = GROUPS_HELP)]
+    groups: GroupSelection,
     /// The host that has the replica
     #[arg(value_name = "FROM")]
     from: String,
@@ -89,11 +89,11 @@ struct TwoHosts {
     #[arg(value_name = "TO")]
     to: String,
     #[command(flatten)]
-    change: Change,
+    change: ReplicaChangeArgs,
 }
 
 #[derive(Debug, Args)]
-struct Change {
+struct ReplicaChangeArgs {
     /// Make the change even if too few replicas would be left to be safe, or if a host is down
     #[arg(long)]
     force: bool,
@@ -106,13 +106,13 @@ struct Change {
     secret: SecretArgs,
 }
 
-impl Shard {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl ShardArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         match self.command {
             ShardCommand::Replicas { groups: typed, json } => {
                 let map = context.client().await?.cluster_map().await?;
                 let view = View::new(&map);
-                let mut groups = Groups::of(&typed);
+                let mut groups = GroupSelection::of(&typed);
                 // If no groups were named, list only the groups that exist.
                 groups.retain(|&group| !typed.is_empty() || view.group(group).is_some());
                 print(context, &map, &groups, json)
@@ -136,10 +136,15 @@ impl Shard {
     }
 }
 
-impl Change {
-    async fn run(self, context: &Context, groups: Groups, change: ReplicaChange<'_>) -> Outcome {
+impl ReplicaChangeArgs {
+    async fn run(
+        self,
+        context: &CommandContext,
+        groups: GroupSelection,
+        change: ReplicaChange<'_>,
+    ) -> Outcome {
         let client = context.admin(&self.secret).await?;
-        let groups = Groups::of(&[groups]);
+        let groups = GroupSelection::of(&[groups]);
         let goals = change.request(client, &groups, self.force).await?;
         if !self.no_wait {
             tables::wait(context, client).until_reached(&goals).await?;
@@ -149,7 +154,7 @@ impl Change {
     }
 }
 
-fn print(context: &Context, map: &pb::ClusterMapReply, groups: &[GroupId], json: JsonFlag) -> Outcome {
+fn print(context: &CommandContext, map: &pb::ClusterMapReply, groups: &[GroupId], json: JsonFlag) -> Outcome {
     let view = View::new(map);
     let places = groups.iter().map(|&group| view.group(group).ok_or(Error::NoGroup(group)));
     let places = places.collect::<Result<Vec<_>, _>>()?;
@@ -222,10 +227,10 @@ const GROUPS_HELP: &str = "0 to 255, a range as in 0-15, `crossdir`, `shuckle`, 
 
 /// Groups selected on the command line, such as `7`, `0-15`, `1,2,crossdir` or `all`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Groups(Vec<GroupId>);
+struct GroupSelection(Vec<GroupId>);
 
-impl Groups {
-    fn parse(text: &str) -> Result<Groups, String> {
+impl GroupSelection {
+    fn parse(text: &str) -> Result<GroupSelection, String> {
         let mut groups = Vec::new();
         for part in text.split(',') {
             match part.trim() {
@@ -235,11 +240,11 @@ impl Groups {
                 part => groups.extend(shards(part)?),
             }
         }
-        Ok(Groups(groups))
+        Ok(GroupSelection(groups))
     }
 
     /// Returns the selected groups, sorted and deduplicated, or all groups if `typed` is empty.
-    fn of(typed: &[Groups]) -> Vec<GroupId> {
+    fn of(typed: &[GroupSelection]) -> Vec<GroupId> {
         let mut groups: Vec<GroupId> = typed.iter().flat_map(|groups| groups.0.iter().copied()).collect();
         if typed.is_empty() {
             groups = all_groups().collect();
@@ -302,8 +307,8 @@ mod tests {
     }
 
     #[test]
-    fn groups_are_typed_in_many_ways() {
-        let of = |text: &str| Groups::parse(text).map(|groups| Groups::of(&[groups]));
+    fn group_selection_parses_numbers_ranges_and_names() {
+        let of = |text: &str| GroupSelection::parse(text).map(|groups| GroupSelection::of(&[groups]));
         let shards = |numbers: &[u16]| Ok(numbers.iter().copied().map(GroupId).collect::<Vec<_>>());
         assert_eq!(of("7"), shards(&[7]));
         assert_eq!(of("3-5,4,255"), shards(&[3, 4, 5, 255]));
@@ -311,9 +316,9 @@ mod tests {
         assert_eq!(of("crossdir"), Ok(vec![GroupId::CROSSDIR]));
         assert_eq!(of("shuckle,0"), Ok(vec![GroupId(0), GroupId::SHUCKLE]));
         assert_eq!(of("all").unwrap().len(), 258);
-        assert_eq!(Groups::of(&[]).len(), 258);
+        assert_eq!(GroupSelection::of(&[]).len(), 258);
         for wrong in ["", "256", "5-3", "x", "-1", "1-", "0-256"] {
-            assert!(Groups::parse(wrong).is_err(), "{wrong}");
+            assert!(GroupSelection::parse(wrong).is_err(), "{wrong}");
         }
     }
 }

@@ -13,8 +13,8 @@ use jiff::tz::TimeZone;
 use serde_json::{Value, json};
 
 use crate::args::{AtArg, JsonFlag, typed_path};
-use crate::context::{Context, failure};
-use crate::failure::{Failure, Outcome};
+use crate::context::{CommandContext, failure};
+use crate::failure::{CommandFailure, Outcome};
 use crate::output::{extend, json_time, table, warn, with_path};
 use crate::roles::state;
 
@@ -26,7 +26,7 @@ use crate::roles::state;
 /// 7d
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
-pub struct Share {
+pub struct ShareArgs {
     #[command(subcommand)]
     command: Option<ShareCommand>,
     /// The file or directory
@@ -82,8 +82,9 @@ fn address(text: &str) -> Result<String, String> {
 }
 
 fn shared_path(typed: &OsStr) -> Outcome<ClusterPath> {
-    typed_path(typed)
-        .map_err(|why| Failure::Usage(format!("invalid path '{}': {why}", escape(typed.as_encoded_bytes()))))
+    typed_path(typed).map_err(|why| {
+        CommandFailure::Usage(format!("invalid path '{}': {why}", escape(typed.as_encoded_bytes())))
+    })
 }
 
 fn typed_password(_: &str) -> Result<String, &'static str> {
@@ -96,8 +97,8 @@ fn lifetime(text: &str) -> Result<Duration, String> {
     lifetime.ok_or_else(|| "must be from 1s to 366d".to_owned())
 }
 
-impl Share {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl ShareArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let path = self.path.as_deref().map(shared_path).transpose()?;
         let client = context.client().await?;
         match (&self.command, &path) {
@@ -106,11 +107,11 @@ impl Share {
                 client.revoke_share_link(id).await.map_err(|error| failure(id, error))
             }
             (None, Some(path)) => self.make(context, client, path).await,
-            (None, None) => Err(Failure::Usage("a path is expected".to_owned())),
+            (None, None) => Err(CommandFailure::Usage("a path is expected".to_owned())),
         }
     }
 
-    async fn make(&self, context: &Context, client: &Client, path: &ClusterPath) -> Outcome {
+    async fn make(&self, context: &CommandContext, client: &Client, path: &ClusterPath) -> Outcome {
         let address = match &self.address {
             Some(address) => address.clone(),
             None => dashboard_address(client).await?,
@@ -160,10 +161,12 @@ async fn dashboard_address(client: &Client) -> Outcome<String> {
     let registries = stores.filter(|store| store.kind() == pb::StoreKind::StoreShuckle);
     let advertised = registries.min_by_key(|store| !store.alive).map(|store| store.address);
     let address = advertised.or_else(|| client.options().shuckle.first().cloned());
-    address.ok_or_else(|| Failure::Usage("the dashboard's address is not known: give --address".to_owned()))
+    address.ok_or_else(|| {
+        CommandFailure::Usage("the dashboard's address is not known: give --address".to_owned())
+    })
 }
 
-async fn list(context: &Context, client: &Client, json: JsonFlag) -> Outcome {
+async fn list(context: &CommandContext, client: &Client, json: JsonFlag) -> Outcome {
     let links = DirectoryPaths::new(client).of_share_links(client.share_links().await?).await?;
     if json.json {
         let documents = links.iter().map(|(link, is_found)| document(link, *is_found));

@@ -14,8 +14,8 @@ use jiff::tz::TimeZone;
 use serde::Serialize;
 
 use crate::args::{AtArg, JsonFlag, SecretArgs};
-use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::context::CommandContext;
+use crate::failure::{CommandFailure, Outcome};
 use crate::moment;
 use crate::output::{json_time, table, warn};
 
@@ -25,13 +25,13 @@ use crate::output::{json_time, table, warn};
 /// snapshot is removed, everything in it is kept, even if it is deleted or replaced, regardless of policies.
 /// Read a snapshot by its name, under the path that the directory had at the time: eggsctl ls --at NAME PATH
 #[derive(Debug, Args)]
-pub struct Snapshot {
+pub struct SnapshotArgs {
     #[command(subcommand)]
-    command: SnapshotCommand,
+    command: SnapshotSubcommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum SnapshotCommand {
+enum SnapshotSubcommand {
     /// Keep a directory as it is now, with everything below it
     Create(SnapshotCreate),
     /// List snapshots, including snapshots created by policies
@@ -147,18 +147,18 @@ impl JsonSnapshot {
     }
 }
 
-impl Snapshot {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl SnapshotArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         match self.command {
-            SnapshotCommand::Create(create) => create.run(context).await,
-            SnapshotCommand::Ls(list) => list.run(context).await,
-            SnapshotCommand::Rm(remove) => remove.run(context).await,
+            SnapshotSubcommand::Create(create) => create.run(context).await,
+            SnapshotSubcommand::Ls(list) => list.run(context).await,
+            SnapshotSubcommand::Rm(remove) => remove.run(context).await,
         }
     }
 }
 
 impl SnapshotRemove {
-    async fn run(self, context: &Context) -> Outcome {
+    async fn run(self, context: &CommandContext) -> Outcome {
         let of = match (self.path, self.inode) {
             (DirectoryArg::Path(path), None) => SnapshotOf::Path(path),
             (DirectoryArg::Inode(Some(inode)), None) | (DirectoryArg::Inode(None), Some(inode)) => {
@@ -166,7 +166,7 @@ impl SnapshotRemove {
             }
             _ => {
                 let words = "PATH is a path or `inode 0x…`, as `snapshot ls` prints it";
-                return Err(Failure::Usage(words.to_owned()));
+                return Err(CommandFailure::Usage(words.to_owned()));
             }
         };
         if self.force {
@@ -186,7 +186,7 @@ fn lifetime(text: &str) -> Result<Duration, String> {
 }
 
 impl SnapshotCreate {
-    async fn run(self, context: &Context) -> Outcome {
+    async fn run(self, context: &CommandContext) -> Outcome {
         if self.locked && !self.yes {
             moment::check_unconfirmed_lock(self.lasts)?;
         }
@@ -222,7 +222,7 @@ impl SnapshotCreate {
 }
 
 impl SnapshotList {
-    async fn run(&self, context: &Context) -> Outcome {
+    async fn run(&self, context: &CommandContext) -> Outcome {
         let all = context.trees().await?.listed_snapshots(self.path.as_ref()).await?;
         if self.json.json {
             let rows = all.iter().map(|listed| JsonSnapshot::of(&listed.snapshot, listed.locked_until));
@@ -258,14 +258,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_end_of_a_snapshot_can_be_printed() {
+    fn snapshot_lifetime_is_limited_to_printable_dates() {
         let until = times::now().saturating_add(lifetime("100y").unwrap());
         assert!(times::rfc3339(until).starts_with("21"));
         assert!(lifetime("300y").unwrap_err().contains("at most 100 years"));
     }
 
     #[test]
-    fn directories_can_be_typed_as_they_are_printed() {
+    fn directory_arg_accepts_output_of_snapshot_ls() {
         let inode = InodeId(0x1ee0_0000_0000_0002);
         for typed in [format!("inode {inode}"), format!("{inode}")] {
             assert_eq!(

@@ -10,7 +10,7 @@ use eggs_trees::{ClusterPath, Details, Disks, Inspection, KeptUntil, ObjectVersi
 use serde_json::{Value, json};
 
 use crate::args::{AtArg, JsonFlag};
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::failure::Outcome;
 use crate::object_versions::JsonObjectVersion;
 use crate::output::{JsonLink, device, extend, hex, json_crc, json_time, known, octal, with_path};
@@ -24,7 +24,7 @@ use crate::spans::{disk_message, json_piece, json_span, piece_line};
 /// Symbolic links are not followed. A file that shares contents also has pieces: ranges of other files, of
 /// its own spans, or holes.
 #[derive(Debug, Args)]
-pub struct Stat {
+pub struct StatArgs {
     #[command(flatten)]
     at: AtArg,
     #[command(flatten)]
@@ -36,7 +36,7 @@ pub struct Stat {
 
 /// Everything that `stat` prints about one path.
 #[derive(Debug)]
-struct Description {
+struct InodeDescription {
     path: ClusterPath,
     metadata: Metadata,
     details: Details,
@@ -48,8 +48,8 @@ struct Description {
     is_past: bool,
 }
 
-impl Stat {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl StatArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let trees = context.trees().await?;
         let out = &context.out;
         let mut documents = Vec::new();
@@ -76,11 +76,11 @@ impl Stat {
     }
 }
 
-async fn describe(trees: &Trees, view: &View, path: &ClusterPath) -> Outcome<Description> {
+async fn describe(trees: &Trees, view: &View, path: &ClusterPath) -> Outcome<InodeDescription> {
     let Inspection { metadata, details, pieces, object, .. } = trees.inspect(view, path).await?;
     let is_past = !view.time().is_unset();
     let kept = if is_past { trees.kept_until(path, view.time()).await?.map(kept_message) } else { None };
-    Ok(Description { path: path.clone(), metadata, details, pieces, object, kept, is_past })
+    Ok(InodeDescription { path: path.clone(), metadata, details, pieces, object, kept, is_past })
 }
 
 fn kept_message(kept: KeptUntil) -> String {
@@ -93,7 +93,7 @@ fn kept_message(kept: KeptUntil) -> String {
 }
 
 /// Formats the description as `key=value` lines. Scripts rely on the order of the first four lines.
-fn text(found: &Description) -> String {
+fn text(found: &InodeDescription) -> String {
     let metadata = &found.metadata;
     let told = |attribute: String| known(metadata, attribute).unwrap_or_else(|| "unknown".to_owned());
     // The modification time that a directory had before its last change is not recorded.
@@ -189,7 +189,7 @@ fn span_lines(span: &Span, disks: &Disks) -> Vec<String> {
     std::iter::once(first).chain(blocks.blocks.iter().enumerate().map(block)).chain(copy).collect()
 }
 
-fn json(found: &Description) -> Value {
+fn json(found: &InodeDescription) -> Value {
     let metadata = &found.metadata;
     let mut document = json!({
         "inode": metadata.inode.to_string(),
@@ -251,9 +251,9 @@ mod tests {
     use eggs_proto::pb::{Block, BlockServiceInfo, Blocks, ClusterMapReply, StripePolicy};
     use eggs_proto::{Device, InodeId, ShardId};
 
-    fn found(kind: InodeType, details: Details) -> Description {
+    fn found(kind: InodeType, details: Details) -> InodeDescription {
         let file = kind != InodeType::Directory;
-        Description {
+        InodeDescription {
             is_past: true,
             path: ClusterPath::parse(b"/x").unwrap(),
             metadata: Metadata {
@@ -366,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn a_version_id_and_a_lock_are_shown() {
+    fn version_id_and_lock_are_shown() {
         let mut found = found(InodeType::File, Details::File(Vec::new(), Disks::default()));
         found.object.id = Some("null".to_owned());
         found.object.locked_until = Some(Time(84_558_235_023_282_121));
@@ -393,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn the_time_that_a_directory_had_before_it_changed_is_unknown() {
+    fn past_mtime_of_changed_directory_is_unknown() {
         let policies = DirectoryPolicies { own: Policies::default(), effective: Policies::default() };
         let mut found = found(InodeType::Directory, Details::Directory(Box::new(policies)));
         found.metadata.mtime = Time::ZERO;

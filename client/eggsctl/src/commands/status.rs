@@ -8,7 +8,7 @@ use eggs_report::{GroupCounts, Status as Report, check_health, heard_map, old_po
 use serde_json::json;
 
 use crate::args::JsonFlag;
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::failure::Outcome;
 use crate::output::count;
 use crate::own_part::OwnPart;
@@ -20,7 +20,7 @@ use crate::tables::{self, collection_line, disk_table, host_table, more_old_poli
 ///
 /// For scripts: eggsctl status --check
 #[derive(Debug, Args)]
-pub struct Status {
+pub struct StatusArgs {
     #[command(flatten)]
     json: JsonFlag,
     /// Exit with 1 unless the cluster is healthy and every group has a leader and all of its replicas, none
@@ -34,8 +34,8 @@ pub struct Status {
     wait: bool,
 }
 
-impl Status {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl StatusArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let client = context.client().await?;
         // A user without a cluster role cannot see the cluster's health, so `--check` and `--wait` fail for
         // that user instead of printing the granted directories.
@@ -83,7 +83,7 @@ impl Status {
         Ok(())
     }
 
-    async fn print_own_part(&self, context: &Context, client: &Client) -> Outcome {
+    async fn print_own_part(&self, context: &CommandContext, client: &Client) -> Outcome {
         let own = OwnPart::read(context, client).await?;
         let cluster = client.cluster_id().to_string();
         let user = client.login().map_or("", |login| login.name.as_str());
@@ -105,7 +105,7 @@ fn text(status: &Report, map: &pb::ClusterMapReply, shuckle: &[String]) -> Strin
         tables::close_advice(shuckle)
     };
     let mut lines = vec![format!("access       {access}")];
-    lines.extend(map.access_counts.as_ref().map(|counts| format!("             {}", who(counts))));
+    lines.extend(map.access_counts.as_ref().map(|counts| format!("             {}", access_summary(counts))));
     lines.push(format!("health       {}", status.health));
     lines.extend(status.reasons.iter().map(|reason| format!("             {}", reason.text)));
     lines.extend(status.warnings.iter().map(|text| format!("warning      {text}")));
@@ -126,7 +126,7 @@ fn text(status: &Report, map: &pb::ClusterMapReply, shuckle: &[String]) -> Strin
 
 /// Summarizes who could access the cluster (users and invitations), and how many connections without a login
 /// must change before the cluster is closed.
-fn who(counts: &pb::AccessCounts) -> String {
+fn access_summary(counts: &pb::AccessCounts) -> String {
     let pb::AccessCounts { users, invitations, plain_connections } = *counts;
     let users = count(users.into(), "user", "users");
     let mut text = format!("{users}, {}", count(invitations.into(), "open invitation", "open invitations"));
@@ -208,7 +208,7 @@ mod tests {
         assert!(closed.contains("\n             3 users, 1 open invitation\nhealth "), "{closed}");
         let open = pb::AccessCounts { users: 0, invitations: 0, plain_connections: 2 };
         assert_eq!(
-            who(&open),
+            access_summary(&open),
             "0 users, 0 open invitations; 2 connections from other hosts in plain text, without a login"
         );
         let mut full = map;
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn groups_in_trouble_are_counted() {
+    fn unhealthy_groups_are_counted() {
         let mut map = map();
         map.stores.iter_mut().filter(|store| store.host == "a").for_each(|store| store.alive = false);
         let found = GroupCounts::of(&map);

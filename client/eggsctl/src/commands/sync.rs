@@ -14,8 +14,8 @@ use eggs_trees::{Event, Location, SyncChange, SyncOptions, SyncPattern, Synced, 
 use serde::Serialize;
 
 use crate::args::{AtArg, JsonFlag};
-use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::context::CommandContext;
+use crate::failure::{CommandFailure, Outcome};
 use crate::output::{Out, count, size};
 use crate::{copies, progress};
 
@@ -44,7 +44,7 @@ const SOURCE_CLOSE_MAX: Duration = Duration::from_secs(5);
 /// snapshot `follow-…` of DST that replaces the previous one. Following needs the role admin for DST. It
 /// waits while SRC is unreachable, missing or without files.
 #[derive(Debug, Args)]
-pub struct Sync {
+pub struct SyncArgs {
     /// Remove what SRC does not have, after everything was copied. Nothing is removed if a part of SRC could
     /// not be read or copied, or if SRC is empty. Devices that only root can create do not count as failures.
     /// A rollback or a follower removes first if a quota does not allow both the old and the new files
@@ -110,7 +110,7 @@ fn rate(text: &str) -> Result<u64, String> {
 }
 
 #[derive(Debug, Serialize)]
-struct JsonReport {
+struct JsonSyncReport {
     copied_files: u64,
     copied_bytes: u64,
     same_files: u64,
@@ -120,10 +120,10 @@ struct JsonReport {
     removed: u64,
 }
 
-impl JsonReport {
-    fn of(synced: &Synced) -> JsonReport {
+impl JsonSyncReport {
+    fn of(synced: &Synced) -> JsonSyncReport {
         let &Synced { copied, same_files, changed_attributes, removed, .. } = synced;
-        JsonReport {
+        JsonSyncReport {
             copied_files: copied.files,
             copied_bytes: copied.bytes,
             same_files,
@@ -133,15 +133,16 @@ impl JsonReport {
     }
 }
 
-impl Sync {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl SyncArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let source = Location::typed(&self.source)?;
         let destination = Location::typed(&self.destination)?;
         let Some(file) = &self.source_login else {
             return self.once(context, context.client().await?, source, destination).await;
         };
-        let usage =
-            |what| Err(Failure::Usage(format!("{what} must be a path in a cluster, as in eggs:/path")));
+        let usage = |what| {
+            Err(CommandFailure::Usage(format!("{what} must be a path in a cluster, as in eggs:/path")))
+        };
         let Location::Cluster(from) = &source else { return usage("with --source-login, SRC") };
         let login = Login::load(file)?;
         let addresses = login.addresses.clone();
@@ -151,7 +152,7 @@ impl Sync {
             let Location::Cluster(to) = &destination else { return usage("with --follow, DST") };
             return self.follow(context, connection, from, to).await;
         }
-        let reader = context.patiently(&addresses, timeout, connection.connect()).await?;
+        let reader = context.with_waiting_message(&addresses, timeout, connection.connect()).await?;
         let outcome = self.once(context, &reader, source, destination).await;
         let _ = tokio::time::timeout(SOURCE_CLOSE_MAX, reader.close()).await;
         outcome
@@ -160,7 +161,7 @@ impl Sync {
     /// Runs a single sync. If the source is in a cluster, `reader` is the client that reads it.
     async fn once(
         &self,
-        context: &Context,
+        context: &CommandContext,
         reader: &Client,
         source: Location,
         destination: Location,
@@ -195,7 +196,7 @@ impl Sync {
                 trees.sync_to_bucket(path, bucket, &options).await
             }
             _ => {
-                return Err(Failure::Usage(
+                return Err(CommandFailure::Usage(
                     "the other end of a bucket must be in the cluster, as in eggs:/path".to_owned(),
                 ));
             }
@@ -213,7 +214,7 @@ impl Sync {
         copies::print_remarks(&context.out, &synced.copied);
         let reported = if synced.has_started { self.report(synced, &context.out) } else { Ok(()) };
         // The error of the sync is printed last, after the report.
-        result.map_err(Failure::from).and(reported)
+        result.map_err(CommandFailure::from).and(reported)
     }
 
     /// Opens the bucket that `typed` names, or returns `None` if `typed` is not a bucket address. If a
@@ -229,14 +230,16 @@ impl Sync {
             text.extend(source.name().unwrap_or_default());
         }
         let text = String::from_utf8(text)
-            .map_err(|_| Failure::Usage("the address of a bucket must be UTF-8".to_owned()))?;
-        let address: Address = text.parse().map_err(Failure::Usage)?;
-        Bucket::open(address.clone(), &self.cloud).map(Some).map_err(|error| Failure::refused(address, error))
+            .map_err(|_| CommandFailure::Usage("the address of a bucket must be UTF-8".to_owned()))?;
+        let address: Address = text.parse().map_err(CommandFailure::Usage)?;
+        Bucket::open(address.clone(), &self.cloud)
+            .map(Some)
+            .map_err(|error| CommandFailure::refused(address, error))
     }
 
     fn report(&self, synced: &Synced, out: &Out) -> Outcome {
-        let report @ JsonReport { copied_files, copied_bytes, same_files, removed, .. } =
-            JsonReport::of(synced);
+        let report @ JsonSyncReport { copied_files, copied_bytes, same_files, removed, .. } =
+            JsonSyncReport::of(synced);
         if self.json.json {
             out.json(&report)
         } else {
@@ -258,7 +261,7 @@ async fn expand(source: Location, view: &View) -> Outcome<Location> {
         found @ [first, second, ..] => {
             let why =
                 format!("{} paths match, such as {first} and {second}; name one directory", found.len());
-            Err(Failure::refused(path, why))
+            Err(CommandFailure::refused(path, why))
         }
         found => Ok(Location::Cluster(found.first().unwrap_or(path).clone())),
     }

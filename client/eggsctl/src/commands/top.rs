@@ -10,7 +10,7 @@ use eggs_trees::path::escape;
 use eggs_trees::times;
 use serde_json::{Value, json};
 
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::failure::Outcome;
 use crate::output::{extend, json_time, size, table};
 
@@ -29,7 +29,7 @@ const OTHER_LINES: usize = 4;
 /// The numbers do not include cache hits, the janitor, clients of 0.2.0 and before, and programs that do not
 /// call `report_activity`. A closed cluster shows them only to admins.
 #[derive(Debug, Args)]
-pub struct Top {
+pub struct TopArgs {
     /// Print one sample and exit
     #[arg(long)]
     once: bool,
@@ -41,8 +41,8 @@ pub struct Top {
     json: bool,
 }
 
-impl Top {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl TopArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let client = context.client().await?;
         loop {
             let top = eggs_report::Top::read(client).await?;

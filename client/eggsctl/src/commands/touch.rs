@@ -9,12 +9,12 @@ use eggs_proto::Time;
 use eggs_trees::ClusterPath;
 use eggs_trees::path::behind_links;
 
-use crate::context::{Context, failure, own_entry};
+use crate::context::{CommandContext, failure, own_entry};
 use crate::failure::Outcome;
 
 /// Set modification times, and create files that do not exist; links are followed
 #[derive(Debug, Args)]
-pub struct Touch {
+pub struct TouchArgs {
     /// Do not create files
     #[arg(short = 'c', long)]
     no_create: bool,
@@ -26,8 +26,8 @@ pub struct Touch {
     paths: Vec<ClusterPath>,
 }
 
-impl Touch {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl TouchArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let client = context.client().await?;
         for path in &self.paths {
             context.out.note(self.touch(client, path).await)?;

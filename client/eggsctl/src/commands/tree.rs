@@ -6,7 +6,7 @@ use eggs_proto::InodeType;
 use eggs_trees::{ClusterPath, Event, WalkOptions, glob};
 
 use crate::args::{AtArg, HumanFlag};
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::failure::Outcome;
 use crate::output::{Out, count, size};
 
@@ -15,7 +15,7 @@ use crate::output::{Out, count, size};
 /// `eggsctl ls -R --json` prints the same information for programs.
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub struct Tree {
+pub struct TreeArgs {
     /// Draw only directories
     #[arg(short, long)]
     directories: bool,
@@ -34,8 +34,8 @@ pub struct Tree {
     paths: Vec<ClusterPath>,
 }
 
-impl Tree {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl TreeArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let view = self.at.view(context, &self.paths).await?;
         let human = self.human.human;
         let options = WalkOptions::new()

@@ -6,13 +6,13 @@ use eggs_trees::times;
 use serde::Serialize;
 
 use crate::args::JsonFlag;
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::failure::Outcome;
 use crate::output::{json_time, table};
 
 /// Show the transactions of the coordinator: mkdir, rmdir, and moves between directories
 #[derive(Debug, Args)]
-pub struct Txn {
+pub struct TxnArgs {
     #[command(subcommand)]
     command: TxnCommand,
 }
@@ -40,8 +40,8 @@ struct JsonTransaction {
     finished: bool,
 }
 
-impl Txn {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl TxnArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let TxnCommand::List { json: JsonFlag { json }, all } = self.command;
         let client = context.client().await?;
         let mut transactions = client.transactions().await?;

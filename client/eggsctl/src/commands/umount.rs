@@ -6,8 +6,8 @@ use clap::Args;
 use eggs_mount::UmountError;
 use eggs_trees::posix_words;
 
-use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::context::CommandContext;
+use crate::failure::{CommandFailure, Outcome};
 
 /// Unmount what `eggsctl mount` has mounted
 ///
@@ -15,7 +15,7 @@ use crate::failure::{Failure, Outcome};
 /// that, and umount(8) waits only if it finds this program as /sbin/umount.fuse.eggsfs. Bind mounts, and
 /// copies of the mount in other mount namespaces, keep working until they are unmounted, too.
 #[derive(Debug, Args)]
-pub struct Umount {
+pub struct UmountArgs {
     /// Unmount even if programs are using the mount. They may continue for a while, but other programs no
     /// longer find the mount
     #[arg(short, long)]
@@ -28,8 +28,8 @@ pub struct Umount {
     mountpoints: Vec<PathBuf>,
 }
 
-impl Umount {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl UmountArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let global = &context.global;
         for path in &self.mountpoints {
             let umount = |lazy| eggs_mount::umount(path, lazy, global.timeout(), global.wait_timeout());
@@ -42,7 +42,7 @@ impl Umount {
                 UmountError::Busy(_) => format!("{error}; --lazy unmounts it anyway"),
                 error => error.to_string(),
             });
-            context.out.note(reason.map_err(|reason| Failure::refused(path.display(), reason)))?;
+            context.out.note(reason.map_err(|reason| CommandFailure::refused(path.display(), reason)))?;
         }
         Ok(())
     }

@@ -9,9 +9,9 @@ use eggs_trees::{ClusterPath, Event, Progress, UndeleteOptions, Undeleted, Undel
 use serde::Serialize;
 
 use crate::args::{AtArg, JsonFlag};
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::exposure;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandFailure, Outcome};
 use crate::output::{JsonPath, Out, counts, json_time};
 use crate::progress;
 
@@ -35,7 +35,7 @@ use crate::progress;
 /// versions of one name.
 #[derive(Debug, Args)]
 #[command(after_help = format!("Times are {}.", times::FORMS))]
-pub struct Undelete {
+pub struct UndeleteArgs {
     #[command(flatten)]
     at: AtArg,
     /// Restore under exactly this name. Under the policy versioning, a file without hard links is copied
@@ -66,7 +66,7 @@ pub struct Undelete {
 }
 
 #[derive(Debug, Serialize)]
-struct JsonReport {
+struct JsonUndeleteReport {
     #[serde(flatten)]
     path: JsonPath,
     inode: String,
@@ -90,8 +90,8 @@ enum JsonContents {
     Since { removed_since_ns: u64, removed_since: Option<String> },
 }
 
-impl Undelete {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl UndeleteArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let dry_run = self.dry_run;
         let progress = Progress::new();
         let trees = context
@@ -105,7 +105,7 @@ impl Undelete {
             .replace(self.replace)
             .copy_moved(self.copy)
             .dry_run(dry_run);
-        let result = progress::beside(&progress, trees.undelete(&self.path, &options)).await;
+        let result = progress::with_name_count(&progress, trees.undelete(&self.path, &options)).await;
         let undeleted = *result.as_ref().unwrap_or_else(|failed| failed.summary());
         if result.is_ok() && !dry_run {
             exposure::note(
@@ -131,7 +131,16 @@ impl Undelete {
             });
             let path = JsonPath::of(path.as_bytes());
             let inode = inode.to_string();
-            out.json(&JsonReport { path, inode, directories, files, refused, elsewhere, copied, contents })?;
+            out.json(&JsonUndeleteReport {
+                path,
+                inode,
+                directories,
+                files,
+                refused,
+                elsewhere,
+                copied,
+                contents,
+            })?;
         } else if let Some(contents) = contents {
             let restore = if self.dry_run { "would restore" } else { "restored" };
             let counted = counts([
@@ -163,7 +172,7 @@ fn print_event(dry_run: bool, out: &Out, event: Event<'_>) -> Outcome {
             } else {
                 format!("was moved to {now} and stays there; --copy puts a copy here")
             };
-            Failure::refused(path, words).print(out.command);
+            CommandFailure::refused(path, words).print(out.command);
             return Ok(());
         }
         _ => return Ok(()),

@@ -23,11 +23,11 @@ use tokio::process::{Child, Command};
 use tokio_util::sync::CancellationToken;
 
 use crate::build;
-use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::context::CommandContext;
+use crate::failure::{CommandFailure, Outcome};
 use crate::global::{DEFAULT_DATA, data_directory};
 use crate::logs;
-use crate::start_notes::Note;
+use crate::start_notes::StartNote;
 
 /// Interval at which startup reports how many shards are left to check.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
@@ -45,7 +45,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// is missing, its disk is lost. The cluster creates a new disk there at its next start only if the old one
 /// was drained or removed and is empty (`eggsctl disk ls`), or is no longer listed (`eggsctl disk forget`).
 #[derive(Debug, Args)]
-pub struct Up {
+pub struct UpArgs {
     #[arg(long, env = "EGGS_DATA", value_name = "DIR", help = format!("Data directory, created if missing [default: {}]", DEFAULT_DATA), value_parser = PathBufValueParser::new().try_map(eggs_daemon::args::folder))]
     data: Option<PathBuf>,
 
@@ -72,7 +72,7 @@ pub struct Up {
     /// repeated, and is remembered. Or a bucket beside the disks, as in s3://bucket/prefix:CLOUD: give that
     /// at every start, with its credentials in the environment
     #[arg(long, value_name = "PATH[:CLASS]", value_parser = disk, num_args = 1..)]
-    disk: Vec<Disk>,
+    disk: Vec<UpDiskArg>,
 
     /// The id of a permanently lost disk of --disk, so that a new disk is created in its empty directory. Can
     /// be repeated
@@ -133,12 +133,12 @@ pub struct Up {
 
 /// One value of `--disk`.
 #[derive(Debug, Clone)]
-enum Disk {
+enum UpDiskArg {
     Folder(DiskPath),
     Bucket(eggs_cloud::Address),
 }
 
-impl Up {
+impl UpArgs {
     /// Returns whether the user started this process. False in the background process, which gets all
     /// settings as flags.
     pub fn is_typed(&self) -> bool {
@@ -153,7 +153,7 @@ impl Up {
     /// Restores the remembered addresses of a cluster that other hosts have joined, unless another address
     /// was given.
     fn keep_address(&mut self, data: &Path) -> Outcome {
-        let grown = Grown::read(data).map_err(|error| Failure::refused("", error))?;
+        let grown = Grown::read(data).map_err(|error| CommandFailure::refused("", error))?;
         if let Some(grown) = grown.filter(|_| self.has_default_listen) {
             self.listen = grown.listen;
             self.advertise = self.advertise.take().or_else(|| advertised(&grown.advertise).ok());
@@ -167,12 +167,12 @@ impl Up {
     fn note_listen(&self, data: &Path) {
         if !self.listen.ip().is_loopback() {
             let advertise = self.typed_advertise().map(|address| format!(" --advertise {address}"));
-            Note::Listen
+            StartNote::Listen
                 .write(data, &[&format!("--listen {}{}", self.listen, advertise.unwrap_or_default())]);
-        } else if let Some(options) = Note::Listen.typed(data) {
+        } else if let Some(options) = StartNote::Listen.typed(data) {
             eprintln!(
                 "eggsctl: up: other machines cannot reach this cluster, but an earlier start had {options}: give that at every start, or delete {} to end this warning",
-                Note::Listen.path(data).display()
+                StartNote::Listen.path(data).display()
             );
         }
     }
@@ -194,7 +194,7 @@ impl Up {
         Some(port.map_or_else(|| host.clone(), |port| format!("{host}:{port}")))
     }
 
-    pub async fn run(mut self, context: &Context) -> Outcome {
+    pub async fn run(mut self, context: &CommandContext) -> Outcome {
         let data = data_directory(self.data.as_deref())?;
         self.keep_address(&data)?;
         let stop = eggs_daemon::signal::shutdown().about("signals")?;
@@ -211,8 +211,9 @@ impl Up {
         let held = logs::start_up(context.global.verbose, self.background);
         eggs_daemon::logging::abort_on_panic();
         eggs_daemon::watchdog::feed();
-        let gateway =
-            Gateway::bind_if(self.s3, &self.gateway).await.map_err(|error| Failure::refused("", error))?;
+        let gateway = Gateway::bind_if(self.s3, &self.gateway)
+            .await
+            .map_err(|error| CommandFailure::refused("", error))?;
         let host = self.advertise.as_ref().map_or("127.0.0.1", |(host, _)| host.as_str());
         let endpoint = gateway.as_ref().map(|gateway| gateway.endpoint(host));
         let mut cluster = tokio::select! {
@@ -221,7 +222,7 @@ impl Up {
             () = stop.cancelled() => return Err(interrupted(&data)),
         };
         let log = data.join("log/eggsctl.log");
-        held.go_on_in(&log).about(data.display())?;
+        held.switch_to_file(&log).about(data.display())?;
         let pid_file = PidFile::create(&data).about(data.display())?;
         warn_of_disks(&cluster);
         note_s3(&data, self.s3.zip(endpoint));
@@ -254,7 +255,7 @@ impl Up {
         if !is_open && let Err(error) = cluster.own_root().await {
             tracing::warn!(%error, "the root directory still belongs to root");
         }
-        let state = State { is_new: cluster.is_new(), is_open, is_background: self.background };
+        let state = ReadyMessageFlags { is_new: cluster.is_new(), is_open, is_background: self.background };
         let usual = usual_cluster(context.global.shuckle(), cluster.address(), self.advertise.as_ref());
         let text = ready(seconds, (&data, &log), (cluster.address(), s3), &usual, &hosts, state);
         let out = &context.out;
@@ -266,7 +267,7 @@ impl Up {
         eggs_daemon::systemd::ready();
         let ended = tokio::select! {
             () = stop.cancelled() => Ok(()),
-            why = cluster.failed() => Err(Failure::refused(data.display(), why)),
+            why = cluster.failed() => Err(CommandFailure::refused(data.display(), why)),
         };
         eggs_daemon::systemd::stopping();
         let stopping = Instant::now();
@@ -301,14 +302,14 @@ impl Up {
         let mut buckets = Vec::new();
         for disk in self.disk.iter().cloned() {
             match disk {
-                Disk::Folder(folder) => more.disks.push(folder),
-                Disk::Bucket(address) => buckets.push(address),
+                UpDiskArg::Folder(folder) => more.disks.push(folder),
+                UpDiskArg::Bucket(address) => buckets.push(address),
             }
         }
         more.buckets = eggs_embedded::open_buckets(&buckets, &self.janitor.cloud)
-            .map_err(|why| Failure::refused("", why))?;
+            .map_err(|why| CommandFailure::refused("", why))?;
         let mut cluster =
-            Cluster::start_with(config, more).await.map_err(|error| Failure::refused("", error))?;
+            Cluster::start_with(config, more).await.map_err(|error| CommandFailure::refused("", error))?;
         if self.closed && cluster.is_open() {
             // The hosts may not have learned yet that the cluster is closed.
             await_checks(&mut cluster).await?;
@@ -316,13 +317,13 @@ impl Up {
         if self.closed && cluster.is_open() {
             cluster.stop().await;
             let why = "this cluster was created open: start it without --closed, and run `eggsctl close`";
-            return Err(Failure::refused(data.display(), why));
+            return Err(CommandFailure::refused(data.display(), why));
         }
         Ok(cluster)
     }
 
     /// Runs this program again in the background, and waits until that process reports that it is ready.
-    async fn detached(&self, context: &Context, data: &Path, stop: CancellationToken) -> Outcome {
+    async fn detached(&self, context: &CommandContext, data: &Path, stop: CancellationToken) -> Outcome {
         const CHILD: &str = "background process";
         let mut child = self.spawn(context, data).about(CHILD)?;
         let mut said = Vec::new();
@@ -339,15 +340,17 @@ impl Up {
             // The child has printed the reason to the standard error that it shares with us.
             let status = child.wait().await.about(CHILD)?;
             return Err(match status.code() {
-                Some(_) => Failure::Reported,
-                None => Failure::refused(data.display(), format!("the background process ended: {status}")),
+                Some(_) => CommandFailure::Reported,
+                None => {
+                    CommandFailure::refused(data.display(), format!("the background process ended: {status}"))
+                }
             });
         }
         context.out.bytes(&said)?;
         context.out.flush()
     }
 
-    fn spawn(&self, context: &Context, data: &Path) -> std::io::Result<Child> {
+    fn spawn(&self, context: &CommandContext, data: &Path) -> std::io::Result<Child> {
         let mut command = Command::new(std::env::current_exe()?);
         command.arg("up").arg("--background").arg("--data").arg(data);
         command.arg("--listen").arg(self.listen.to_string());
@@ -359,11 +362,11 @@ impl Up {
         }
         for disk in self.disk.iter().cloned() {
             command.arg(match disk {
-                Disk::Folder(mut folder) => {
+                UpDiskArg::Folder(mut folder) => {
                     folder.path = std::path::absolute(&folder.path)?;
                     format!("--disk={folder}")
                 }
-                Disk::Bucket(address) => format!("--disk={address}:CLOUD"),
+                UpDiskArg::Bucket(address) => format!("--disk={address}:CLOUD"),
             });
         }
         command.args(self.replaced.iter().map(|id| format!("--replaced={id}")));
@@ -393,21 +396,21 @@ async fn await_checks(cluster: &mut Cluster) -> Outcome {
     let all = u32::from(eggs_proto::limits::SHARDS) * cluster.replicas();
     while cluster.unchecked() > 0 {
         if let Ok(ready) = tokio::time::timeout(PROGRESS_INTERVAL, cluster.ready()).await {
-            return ready.map_err(|error| Failure::refused("", error));
+            return ready.map_err(|error| CommandFailure::refused("", error));
         }
         // The terminal may be closed during a long check, which must not end the cluster.
         let left = cluster.unchecked();
         let mut stderr = std::io::stderr();
         let _ = writeln!(stderr, "eggsctl: up: serving, and checking the shards: {left} of {all} left");
     }
-    cluster.ready().await.map_err(|error| Failure::refused("", error))
+    cluster.ready().await.map_err(|error| CommandFailure::refused("", error))
 }
 
-fn disk(text: &str) -> Result<Disk, String> {
+fn disk(text: &str) -> Result<UpDiskArg, String> {
     if text.contains("://") {
-        eggs_embedded::bucket(text).map(Disk::Bucket)
+        eggs_embedded::bucket(text).map(UpDiskArg::Bucket)
     } else {
-        text.parse().map(Disk::Folder)
+        text.parse().map(UpDiskArg::Folder)
     }
 }
 
@@ -426,11 +429,11 @@ fn warn_of_disks(cluster: &Cluster) {
 /// not start a gateway, which would lack its certificate and its other settings.
 fn note_s3(data: &Path, s3: Option<(SocketAddr, String)>) {
     if let Some((typed, endpoint)) = s3 {
-        Note::S3.write(data, &[&typed.to_string(), &endpoint]);
-    } else if let Some(address) = Note::S3.typed(data) {
+        StartNote::S3.write(data, &[&typed.to_string(), &endpoint]);
+    } else if let Some(address) = StartNote::S3.typed(data) {
         eprintln!(
             "eggsctl: up: S3 is off, but an earlier start had --s3 {address}: give that at every start, or delete {} to end this warning",
-            Note::S3.path(data).display()
+            StartNote::S3.path(data).display()
         );
     }
 }
@@ -443,8 +446,8 @@ fn advertised(text: &str) -> Result<(String, Option<u16>), String> {
     }
 }
 
-fn interrupted(data: &Path) -> Failure {
-    Failure::refused(data.display(), "interrupted before the cluster was ready")
+fn interrupted(data: &Path) -> CommandFailure {
+    CommandFailure::refused(data.display(), "interrupted before the cluster was ready")
 }
 
 /// Environment variable that passes the program name, as the user typed it, to the background process.
@@ -472,7 +475,7 @@ fn usual_cluster(
 
 /// Flags that select the lines that [`ready`] prints.
 #[derive(Debug, Clone, Copy, Default)]
-struct State {
+struct ReadyMessageFlags {
     is_new: bool,
     is_open: bool,
     is_background: bool,
@@ -486,7 +489,7 @@ fn ready(
     (address, s3): (SocketAddr, Option<String>),
     usual: &[String],
     hosts: &[(String, String)],
-    State { is_new, is_open, is_background }: State,
+    ReadyMessageFlags { is_new, is_open, is_background }: ReadyMessageFlags,
 ) -> String {
     let program = program();
     let here = reachable(address).to_string();
@@ -560,7 +563,7 @@ mod tests {
             (([0, 0, 0, 0], 5001).into(), Some("http://127.0.0.1:9000/".to_owned())),
             &usual,
             &[],
-            State { is_new: false, is_open: true, is_background: true },
+            ReadyMessageFlags { is_new: false, is_open: true, is_background: true },
         );
         let program = program();
         assert_eq!(text.contains("\n  build      for development"), cfg!(debug_assertions), "{text}");
@@ -583,7 +586,14 @@ mod tests {
         let hosts = [("host-1".into(), "127.0.0.1:5000".into()), ("host-2".into(), "127.0.0.1:5001".into())];
         let ready = |usual: &[String]| {
             let address = ([127, 0, 0, 1], 5000).into();
-            ready(1.0, (Path::new("/d"), Path::new("/l")), (address, None), usual, &hosts, State::default())
+            ready(
+                1.0,
+                (Path::new("/d"), Path::new("/l")),
+                (address, None),
+                usual,
+                &hosts,
+                ReadyMessageFlags::default(),
+            )
         };
         // This user has logged in to another cluster.
         assert!(ready(&["eggs1:5000".to_owned()]).contains("cat /hello --shuckle 127.0.0.1:5000"));

@@ -10,10 +10,10 @@ use eggs_trees::{About, times};
 use serde::Serialize;
 
 use crate::args::{JsonFlag, SecretArgs};
-use crate::context::{Context, failure};
+use crate::context::{CommandContext, failure};
 use crate::failure::Outcome;
 use crate::output::{complain, json_time, table};
-use crate::roles::TypedRole;
+use crate::roles::ClusterRoleArg;
 
 /// Manage the users of a closed cluster
 ///
@@ -21,7 +21,7 @@ use crate::roles::TypedRole;
 /// can be given out before `eggsctl close`.
 #[derive(Debug, Args)]
 #[command(visible_alias = "users")]
-pub struct User {
+pub struct UserArgs {
     #[command(subcommand)]
     command: UserCommand,
 }
@@ -55,7 +55,7 @@ enum UserCommand {
         name: String,
         /// When the user expires: 90d (from now), 2027-06-30, or `never` [default: as before]
         #[arg(long, value_name = "DURATION", value_parser = lifetime)]
-        expires: Option<Lifetime>,
+        expires: Option<UserLifetime>,
         #[command(flatten)]
         secret: SecretArgs,
     },
@@ -67,7 +67,7 @@ enum UserCommand {
         name: String,
         /// The user's new role
         #[arg(value_name = "ROLE", value_enum)]
-        role: TypedRole,
+        role: ClusterRoleArg,
         #[command(flatten)]
         secret: SecretArgs,
     },
@@ -87,12 +87,12 @@ struct UserAdd {
     name: String,
     /// The user's role
     #[arg(long, value_name = "ROLE", value_enum, required_unless_present = "gateway")]
-    role: Option<TypedRole>,
+    role: Option<ClusterRoleArg>,
     /// Create a login for `eggs-s3`, which can act as every user that has an access key
     #[arg(long, conflicts_with = "role")]
     gateway: bool,
     #[command(flatten)]
-    settings: Settings,
+    settings: UserSettingsArgs,
     #[command(flatten)]
     secret: SecretArgs,
 }
@@ -104,7 +104,7 @@ struct UserSet {
     #[arg(value_name = "NAME")]
     name: String,
     #[command(flatten)]
-    settings: Settings,
+    settings: UserSettingsArgs,
     /// Remove the user's uid and gid
     #[arg(long, conflicts_with = "uid")]
     no_owner: bool,
@@ -113,7 +113,7 @@ struct UserSet {
 }
 
 #[derive(Debug, Args)]
-struct Settings {
+struct UserSettingsArgs {
     /// The owner of the files that the user creates
     #[arg(long, value_name = "NUMBER", requires = "gid")]
     uid: Option<u32>,
@@ -122,33 +122,33 @@ struct Settings {
     gid: Option<u32>,
     /// When the login, access keys and links of the user expire: 90d (from now), 2027-06-30, or `never`
     #[arg(long, value_name = "DURATION", value_parser = lifetime)]
-    expires: Option<Lifetime>,
+    expires: Option<UserLifetime>,
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Lifetime {
+enum UserLifetime {
     Endless,
     Of(Duration),
 }
 
-fn lifetime(text: &str) -> Result<Lifetime, String> {
+fn lifetime(text: &str) -> Result<UserLifetime, String> {
     if text == "never" {
-        Ok(Lifetime::Endless)
+        Ok(UserLifetime::Endless)
     } else {
-        crate::moment::typed_lifetime(text).map(Lifetime::Of)
+        crate::moment::typed_lifetime(text).map(UserLifetime::Of)
     }
 }
 
-impl Lifetime {
+impl UserLifetime {
     fn end(self, now: Time) -> Expiry {
         match self {
-            Lifetime::Endless => Expiry::Never,
-            Lifetime::Of(duration) => Expiry::At(now.saturating_add(duration)),
+            UserLifetime::Endless => Expiry::Never,
+            UserLifetime::Of(duration) => Expiry::At(now.saturating_add(duration)),
         }
     }
 }
 
-impl Settings {
+impl UserSettingsArgs {
     fn at(&self, now: Time) -> UserSettings {
         let mut settings = UserSettings::default();
         if let Some(owner) = self.uid.zip(self.gid) {
@@ -183,8 +183,8 @@ struct JsonUser {
     used_at: Option<String>,
 }
 
-impl User {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl UserArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         match self.command {
             UserCommand::Add(add) => add.run(context).await,
             UserCommand::Rm { name, secret } => {
@@ -213,7 +213,7 @@ impl User {
 }
 
 impl UserAdd {
-    async fn run(self, context: &Context) -> Outcome {
+    async fn run(self, context: &CommandContext) -> Outcome {
         let client = context.admin(&self.secret).await?;
         let role = self.role.map_or(ClusterRole::Gateway, Into::into);
         let settings = self.settings.at(client.date());
@@ -224,7 +224,7 @@ impl UserAdd {
 }
 
 /// Prints the login line. `taker` names the command that accepts the line, for the hint shown on a terminal.
-fn print_login(context: &Context, login: &Login, name: &str, taker: &str) -> Outcome {
+fn print_login(context: &CommandContext, login: &Login, name: &str, taker: &str) -> Outcome {
     context.out.line(login.to_line())?;
     context.out.flush()?;
     if std::io::stdout().is_terminal() {
@@ -236,7 +236,7 @@ fn print_login(context: &Context, login: &Login, name: &str, taker: &str) -> Out
 }
 
 impl UserList {
-    async fn run(self, context: &Context) -> Outcome {
+    async fn run(self, context: &CommandContext) -> Outcome {
         let client = context.admin(&self.secret).await?;
         let users = client.accounts().await?;
         if self.json.json {

@@ -13,8 +13,8 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use crate::args::JsonFlag;
-use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::context::CommandContext;
+use crate::failure::{CommandFailure, Outcome};
 use crate::output::{count, extend, json_time, size, with_path};
 use crate::spans::{disk_message, json_block};
 
@@ -36,7 +36,7 @@ const FINDINGS_MAX: usize = 10_000;
 #[command(
     after_help = "Examples:\n  eggsctl verify /data/f\n  eggsctl verify -r / --history --json\n  eggsctl verify -rv /data\n  eggsctl verify -r /data --report=false"
 )]
-pub struct Verify {
+pub struct VerifyArgs {
     /// Verify directories and everything in them
     #[arg(short, long, visible_short_alias = 'R')]
     recursive: bool,
@@ -62,8 +62,8 @@ struct JsonLists {
     refused: Vec<Value>,
 }
 
-impl Verify {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl VerifyArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let client = context.client().await?;
         let disks = Disks::of(client.cluster_map().await?);
         let view = client.at(Time::ZERO);
@@ -137,7 +137,7 @@ impl JsonLists {
 
     fn add_refusal(&mut self, path: &TreePath, error: &Error) {
         if self.refused.len() < FINDINGS_MAX {
-            let reason = Failure::from(error.clone()).reason();
+            let reason = CommandFailure::from(error.clone()).reason();
             self.refused.push(with_path(&path.to_bytes(), json!({ "reason": reason })));
         }
     }
@@ -213,7 +213,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_faults_of_a_file_are_counted() {
+    fn file_message_counts_findings_by_kind() {
         let finding = |kind| Finding { span: None, block: None, kind, message: String::new() };
         let findings = ["missing", "corrupt", "missing"].map(finding).to_vec();
         let mut verified = Verified { findings, ..Verified::default() };

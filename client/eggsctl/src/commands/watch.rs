@@ -17,11 +17,11 @@ use eggs_trees::{Batch, ClusterPath, Event, Moment, WatchOptions, times};
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::context::CommandContext;
+use crate::failure::{CommandFailure, Outcome};
 use crate::output::Out;
 use crate::{interrupt, locked_command};
-use spool::Spool;
+use spool::BatchSpool;
 
 /// Print the changes below a path as they happen, or run a command for each batch of them
 ///
@@ -39,7 +39,7 @@ use spool::Spool;
 /// removed. If history since the cursor was purged or collected, the watch fails. Example: eggsctl watch
 /// /data --cursor data.cursor -- ./index.sh
 #[derive(Debug, Args)]
-pub struct Watch {
+pub struct WatchArgs {
     /// Begin at this time or snapshot, unless the cursor file has an instant [default: now]
     #[arg(long, visible_alias = "since", value_name = "TIME", value_parser = crate::moment::typed)]
     from: Option<Moment>,
@@ -61,8 +61,8 @@ pub struct Watch {
     command: Vec<OsString>,
 }
 
-impl Watch {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl WatchArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let stop = CancellationToken::new();
         let watching = Box::pin(self.watch(context, &stop));
         // Shut down gracefully only if there is a command to wait for. Otherwise a signal exits immediately,
@@ -70,8 +70,8 @@ impl Watch {
         if self.command.is_empty() { watching.await } else { interrupt::stopping(&stop, watching).await }
     }
 
-    async fn watch(&self, context: &Context, stop: &CancellationToken) -> Outcome {
-        let spool = Arc::new(Mutex::new(Spool::new(self.json)));
+    async fn watch(&self, context: &CommandContext, stop: &CancellationToken) -> Outcome {
+        let spool = Arc::new(Mutex::new(BatchSpool::new(self.json)));
         let Some(begun) = stop.run_until_cancelled(self.begin(context, spool.clone())).await else {
             return Ok(());
         };
@@ -89,7 +89,11 @@ impl Watch {
         Ok(())
     }
 
-    async fn begin(&self, context: &Context, spool: Arc<Mutex<Spool>>) -> Outcome<eggs_trees::Watch> {
+    async fn begin(
+        &self,
+        context: &CommandContext,
+        spool: Arc<Mutex<BatchSpool>>,
+    ) -> Outcome<eggs_trees::Watch> {
         let client = context.client().await?;
         // Ignore `--from` when resuming from the cursor, because the snapshot that it names may have been
         // removed.
@@ -113,7 +117,7 @@ impl Watch {
 
     /// Runs the user's command on one batch. The command stays in our process group, so Ctrl-C on the
     /// terminal interrupts it too.
-    async fn run_command(&self, context: &Context, batch: &Batch, lines: File) -> Outcome {
+    async fn run_command(&self, context: &CommandContext, batch: &Batch, lines: File) -> Outcome {
         let program = &self.command[0];
         let mut command = Command::new(program);
         command.args(&self.command[1..]).stdin(lines);
@@ -123,7 +127,7 @@ impl Watch {
         locked_command::die_with_parent(&mut command);
         let started = tokio::process::Command::from(command).kill_on_drop(true).spawn();
         let mut child = started.map_err(|error| locked_command::not_started(context, program, &error))?;
-        let status = child.wait().await.map_err(|error| Failure::io(program.display(), &error))?;
+        let status = child.wait().await.map_err(|error| CommandFailure::io(program.display(), &error))?;
         if status.success() {
             return Ok(());
         }
@@ -132,7 +136,7 @@ impl Watch {
         context
             .out
             .remark(format_args!("{}: exit code {code}; the cursor stays at {since}", program.display()));
-        Err(Failure::Ended(code))
+        Err(CommandFailure::Ended(code))
     }
 }
 

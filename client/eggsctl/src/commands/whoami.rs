@@ -4,7 +4,7 @@ use clap::Args;
 use serde_json::json;
 
 use crate::args::JsonFlag;
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::failure::Outcome;
 
 /// Print your name and role, as the cluster knows them
@@ -12,13 +12,13 @@ use crate::failure::Outcome;
 /// Without a login you are `local user` if you run the cluster on this host, and `daemon` if EGGS_SECRET_FILE
 /// has its secret.
 #[derive(Debug, Args)]
-pub struct Whoami {
+pub struct WhoamiArgs {
     #[command(flatten)]
     json: JsonFlag,
 }
 
-impl Whoami {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl WhoamiArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let client = context.client().await?;
         let identity = client.whoami().await?;
         let cluster = client.cluster_id().to_string();

@@ -11,8 +11,8 @@ use eggs_trees::{About, ClusterPath, Disks, glob, rebuilt_blocks, sizes};
 use serde_json::{Value, json};
 
 use crate::args::JsonFlag;
-use crate::context::{Context, failure};
-use crate::failure::{Failure, Outcome};
+use crate::context::{CommandContext, failure};
+use crate::failure::{CommandFailure, Outcome};
 use crate::in_mount::InMount;
 use crate::output::{Out, count, extend, json_crc, size, with_path};
 use crate::spans::{disk_message, json_block, json_piece, json_span, piece_line};
@@ -28,7 +28,7 @@ use crate::spans::{disk_message, json_block, json_piece, json_span, piece_line};
 #[command(
     after_help = "Examples:\n  eggsctl why /data/f\n  eggsctl why /data/f --offset 1000000 --length 4096\n  eggsctl why /data/f --json"
 )]
-pub struct Why {
+pub struct WhyArgs {
     /// The offset at which to start reading
     #[arg(long, value_name = "BYTES", default_value_t = 0, value_parser = sizes::typed)]
     offset: u64,
@@ -43,8 +43,8 @@ pub struct Why {
     path: ClusterPath,
 }
 
-impl Why {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl WhyArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let client = context.client().await?;
         let typed = self.in_cluster(client).await;
         let paths = glob::expand(&client.at(Time::ZERO), std::slice::from_ref(&typed)).await?;
@@ -97,7 +97,7 @@ impl Why {
         if self.json.json {
             let mut document = self.document(path, &told, &pieces, &disks);
             document["read"]["cached_bytes"] = cached.into();
-            document["error"] = json!(failed.as_ref().map(Failure::reason));
+            document["error"] = json!(failed.as_ref().map(CommandFailure::reason));
             if is_pattern { out.json_row(&document)? } else { out.json(&document)? }
         } else {
             out.named_line("", path.as_bytes(), None, b"")?;
@@ -163,7 +163,7 @@ impl Why {
             first += &format!(", {word}: {why}");
         }
         let mut lines = vec![first];
-        for fetch in of_span(told, span) {
+        for fetch in fetches_of_span(told, span) {
             lines.push(format!(
                 "  +{} block {} {}..{} from {}{}: {}",
                 ms(fetch.started),
@@ -191,7 +191,7 @@ impl Why {
         }
         let data = span.blocks.as_ref().map(|blocks| blocks.data as usize).filter(|&data| data > 1);
         let has_failed = |&index: &usize| {
-            of_span(told, span).any(|fetch| fetch.index == index && fetch.end != FetchEnd::Came)
+            fetches_of_span(told, span).any(|fetch| fetch.index == index && fetch.end != FetchEnd::Came)
         };
         (0..data.unwrap_or(0)).filter(has_failed).collect()
     }
@@ -199,7 +199,7 @@ impl Why {
     fn document(&self, path: &ClusterPath, told: &Explanation, pieces: &[Piece], disks: &Disks) -> Value {
         let spans = told.spans.iter().map(|span| {
             let mut document = json_span(span, disks);
-            document["fetches"] = of_span(told, span).map(|fetch| json_fetch(fetch, disks)).collect();
+            document["fetches"] = fetches_of_span(told, span).map(|fetch| json_fetch(fetch, disks)).collect();
             if span.blocks.is_some() {
                 document["rebuilt"] = json!(self.rebuilt(told, pieces, span));
             }
@@ -236,7 +236,7 @@ impl Why {
     }
 }
 
-fn of_span<'a>(told: &'a Explanation, span: &Span) -> impl Iterator<Item = &'a FetchTold> {
+fn fetches_of_span<'a>(told: &'a Explanation, span: &Span) -> impl Iterator<Item = &'a FetchTold> {
     // Match fetches by block id, because spans of different lenders (files whose contents are shared) can
     // have the same offset.
     let blocks = span.blocks.iter().flat_map(|all| &all.blocks).map(|block| block.block).collect::<Vec<_>>();

@@ -234,7 +234,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shards_are_ranges() {
+    fn shard_numbers_are_formatted_as_ranges() {
         assert_eq!(ranges(vec![]), "");
         assert_eq!(ranges(vec![2, 1, 0, 7, 9, 10]), "0-2,7,9-10");
         assert_eq!(ranges(vec![u32::MAX]), u32::MAX.to_string());

@@ -248,7 +248,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cluster_is_called_open_only_when_that_is_known() {
+    fn cluster_is_reported_open_only_when_known() {
         let closed = |closed: Option<bool>, trouble: Option<&str>| {
             let access = closed.map(|closed| pb::Access { closed, ..Default::default() });
             super::access(&pb::ClusterMapReply { access, ..Default::default() }, trouble.is_none()).closed

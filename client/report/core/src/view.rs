@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_group_is_settled_when_it_has_what_it_is_to_have() {
+    fn settled_group_has_leader_and_wanted_voters() {
         let place = map().groups[0].clone();
         assert!(is_settled(&place));
         assert!(!is_settled(&pb::GroupPlace { alive: false, ..place.clone() }));

@@ -21,7 +21,7 @@ use super::finding::{named, note, problem};
 const SEARCH_MAX: Duration = Duration::from_secs(3);
 /// Timeout for listing one directory, so that a directory whose shard is offline does not use up the whole
 /// search time.
-const ANSWER_MAX: Duration = Duration::from_secs(1);
+const LIST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of directories that are searched.
 const DIRECTORIES_MAX: usize = 1000;
 /// Maximum number of names that are read from each directory.
@@ -74,7 +74,7 @@ pub async fn search(client: &Client, root: &Policies) -> Vec<PolicyDirectory> {
 async fn directories_in(client: &Client, above: PolicyDirectory) -> Vec<PolicyDirectory> {
     let options = ListOptions { attributes: true, page: NAMES_MAX, ..ListOptions::default() };
     let mut listing = client.list_inode(above.directory, options);
-    let Ok(Ok(Some(entries))) = tokio::time::timeout(ANSWER_MAX, listing.next_page()).await else {
+    let Ok(Ok(Some(entries))) = tokio::time::timeout(LIST_TIMEOUT, listing.next_page()).await else {
         return Vec::new();
     };
     let directories = entries.into_iter().filter(|entry| entry.kind() == InodeType::Directory);
@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_policy_below_the_root_that_cannot_be_met_is_named_with_its_directory() {
+    fn unsatisfiable_policy_is_reported_with_its_directory() {
         let root = policy::defaults();
         let disk = |id: u64| BlockServiceInfo {
             id,

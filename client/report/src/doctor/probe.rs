@@ -9,8 +9,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 /// Timeout of one probe. Services on the same network reply quickly.
-const ANSWER_MAX: Duration = Duration::from_secs(3);
-const AT_ONCE: usize = 32;
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+const PROBE_CONCURRENCY: usize = 32;
 /// Maximum number of bytes of the metrics that are read. The version is among the first metrics, and services
 /// with many disks have many metrics.
 const BYTES_MAX: u64 = 4 << 20;
@@ -42,7 +42,8 @@ pub async fn all(map: &pb::ClusterMapReply) -> Probed {
         .filter(|address| !address.is_empty())
         .map(|address| async move { (address.clone(), ask_in_time(address).await) });
     let mut probed = Probed::default();
-    let mut answers = futures_util::stream::iter(asked.collect::<Vec<_>>()).buffer_unordered(AT_ONCE);
+    let mut answers =
+        futures_util::stream::iter(asked.collect::<Vec<_>>()).buffer_unordered(PROBE_CONCURRENCY);
     while let Some((address, answer)) = answers.next().await {
         match answer {
             Ok(Answer { version, is_earlier, .. }) => {
@@ -67,7 +68,7 @@ pub struct Answer {
 
 /// Probes the service at `address`, with a timeout. The error says why no EggsFS service replied.
 pub async fn ask_in_time(address: &str) -> Result<Answer, String> {
-    let answer = tokio::time::timeout(ANSWER_MAX, ask(address)).await.map_err(|_| "no answer")?;
+    let answer = tokio::time::timeout(PROBE_TIMEOUT, ask(address)).await.map_err(|_| "no answer")?;
     answer.map_err(|error| eggs_trees::posix_words(&error))
 }
 
@@ -106,7 +107,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_two_releases_that_call_themselves_0_1_0_are_told_apart() {
+    async fn releases_that_report_version_0_1_0_are_distinguished() {
         for (answer, release) in [
             ("eggs_build_info{version=\"0.1.0\"} 1\n", "0.1.0"),
             ("# HELP eggs_build_info Always 1\neggs_build_info{version=\"0.1.0\"} 1\n", "0.2.0"),
@@ -116,7 +117,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn services_say_their_version_and_other_ports_are_named() {
+    async fn probe_collects_versions_and_reports_other_ports() {
         // Nothing listens at the ports of these sockets.
         let sockets = [(); 2].map(|()| TcpSocket::new_v4().unwrap());
         let [closed, stale] = sockets.each_ref().map(|socket| {

@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cluster_can_be_closed_only_after_the_upgrade() {
+    fn closing_is_advised_only_after_the_upgrade() {
         let advice = |level, probed: &Probed| {
             open(&ClusterMapReply { level, ..map() }, probed, &["a:5000".to_owned()]).advice
         };
@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn silent_services_and_mixed_versions_are_found() {
+    fn unreachable_services_and_mixed_versions_are_found() {
         let kinds =
             |probed: &Probed| find(&map(), probed, &[]).iter().map(|found| found.kind).collect::<Vec<_>>();
         let mut probed = Probed::default();

@@ -11,7 +11,7 @@ const IN_CONTAINER: &str = "EGGS_IN_CONTAINER";
 const PAGE: &str = "docs/operate/containers.md";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Site {
+pub enum DeploymentKind {
     /// Five services on each host, or a cluster on one machine.
     Usual,
     /// `eggs-host` under systemd.
@@ -20,14 +20,14 @@ pub enum Site {
     Pods,
 }
 
-impl Site {
-    pub fn of(map: &pb::ClusterMapReply) -> Site {
-        Site::judge(map, std::env::var_os(IN_CONTAINER).is_some())
+impl DeploymentKind {
+    pub fn of(map: &pb::ClusterMapReply) -> DeploymentKind {
+        DeploymentKind::detect(map, std::env::var_os(IN_CONTAINER).is_some())
     }
 
     /// Detects the kind of deployment. Pods are recognized by their addresses, so the advice for pods is also
     /// given when this command runs outside Kubernetes.
-    fn judge(map: &pb::ClusterMapReply, is_in_container: bool) -> Site {
+    fn detect(map: &pb::ClusterMapReply, is_in_container: bool) -> DeploymentKind {
         let addresses = || map.stores.iter().map(|store| store.address.as_str());
         let is_pod = |address: &str| host(address).split('.').skip(2).any(|label| label == "svc");
         // Only `eggs-host` has two stores on one port.
@@ -35,24 +35,24 @@ impl Site {
             map.stores.iter().any(|other| other.kind != store.kind && other.address == store.address)
         };
         if addresses().all(is_local) || !map.stores.iter().all(shares_port) {
-            Site::Usual
+            DeploymentKind::Usual
         } else if addresses().any(is_pod) {
-            Site::Pods
+            DeploymentKind::Pods
         } else if is_in_container {
-            Site::Containers
+            DeploymentKind::Containers
         } else {
-            Site::OneProcess
+            DeploymentKind::OneProcess
         }
     }
 
     pub fn fit(self, map: &pb::ClusterMapReply, finding: &mut Finding) {
-        if self == Site::Usual {
+        if self == DeploymentKind::Usual {
             return;
         }
         for service in ["eggs-blockd", "eggs-janitor", "eggs-shard"] {
             finding.advice = finding.advice.replace(service, "eggs-host");
         }
-        if self == Site::OneProcess {
+        if self == DeploymentKind::OneProcess {
             return;
         }
         let Some(advice) = self.advice_in_containers(map, finding) else { return };
@@ -64,7 +64,7 @@ impl Site {
     /// empty volumes joins by itself.
     fn advice_in_containers(self, map: &pb::ClusterMapReply, finding: &Finding) -> Option<String> {
         let (unit, look) = match self {
-            Site::Pods => ("pod", "`kubectl describe pod` and `kubectl logs`"),
+            DeploymentKind::Pods => ("pod", "`kubectl describe pod` and `kubectl logs`"),
             _ => ("container", "`docker compose ps` and `docker compose logs`"),
         };
         let is_bucket = |disk: &pb::BlockServiceInfo| {
@@ -132,36 +132,39 @@ mod tests {
         map
     }
 
-    fn advice(site: Site, map: &pb::ClusterMapReply) -> String {
+    fn advice(site: DeploymentKind, map: &pb::ClusterMapReply) -> String {
         let mut found = findings::of(map);
         found.iter_mut().for_each(|finding| site.fit(map, finding));
         found.into_iter().flat_map(|finding| [finding.advice, finding.command.unwrap_or_default()]).collect()
     }
 
     #[test]
-    fn the_site_is_known_by_the_addresses_and_the_image() {
-        assert_eq!(Site::judge(&troubled(".eggsfs.storage.svc"), false), Site::Pods);
+    fn deployment_is_detected_from_addresses_and_image() {
+        assert_eq!(DeploymentKind::detect(&troubled(".eggsfs.storage.svc"), false), DeploymentKind::Pods);
         let mut map = troubled("");
-        assert_eq!([true, false].map(|is_in| Site::judge(&map, is_in)), [Site::Containers, Site::OneProcess]);
+        assert_eq!(
+            [true, false].map(|is_in| DeploymentKind::detect(&map, is_in)),
+            [DeploymentKind::Containers, DeploymentKind::OneProcess]
+        );
         map.stores.iter_mut().for_each(|store| store.address = format!("{}:500{}", store.host, store.kind));
-        assert_eq!(Site::judge(&map, true), Site::Usual);
+        assert_eq!(DeploymentKind::detect(&map, true), DeploymentKind::Usual);
         map.stores.iter_mut().for_each(|store| store.address = "127.0.0.1:5000".to_owned());
-        assert_eq!(Site::judge(&map, true), Site::Usual);
+        assert_eq!(DeploymentKind::detect(&map, true), DeploymentKind::Usual);
     }
 
     #[test]
-    fn advice_names_only_what_works_at_the_site() {
+    fn advice_names_only_commands_that_fit_the_deployment() {
         let map = troubled("");
         let for_systemd = ["disk replace", "host replace", "host invite", "as root"];
         for words in for_systemd {
-            assert!(advice(Site::OneProcess, &map).contains(words), "{words}");
-            assert!(!advice(Site::Pods, &map).contains(words), "{words}");
+            assert!(advice(DeploymentKind::OneProcess, &map).contains(words), "{words}");
+            assert!(!advice(DeploymentKind::Pods, &map).contains(words), "{words}");
         }
         let mut silent = map.clone();
         silent.block_services[0].flags = flags::STALE;
-        assert!(advice(Site::Usual, &silent).contains("eggs-blockd"));
-        assert!(!advice(Site::OneProcess, &silent).contains("eggs-blockd"));
-        let in_containers = advice(Site::Containers, &map);
+        assert!(advice(DeploymentKind::Usual, &silent).contains("eggs-blockd"));
+        assert!(!advice(DeploymentKind::OneProcess, &silent).contains("eggs-blockd"));
+        let in_containers = advice(DeploymentKind::Containers, &map);
         assert!(in_containers.contains("after both of these:\n  eggsctl disk remove --yes --wait 0x"));
         assert!(!in_containers.contains("--host b"));
     }

@@ -35,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn large_unfinished_files_are_named_with_the_time_they_stay() {
+    fn large_unfinished_files_are_listed_with_their_expiry() {
         const MINUTE: u64 = 60_000_000_000;
         let file = |path: &str, size| {
             let mut file = UnfinishedFile::default();

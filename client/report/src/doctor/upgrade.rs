@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_of_an_earlier_version_is_named() {
+    fn host_with_earlier_version_is_reported() {
         let mut map = upgraded();
         assert!(find(&map, &probed(&[])).is_none() && is_finished(&map, &probed(&[])));
         // Only the block service of host b is old.
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_registry_of_an_earlier_version_knows_no_levels() {
+    fn probes_find_old_hosts_if_registry_reports_no_levels() {
         let mut map = upgraded();
         (map.level, map.access) = (0, None);
         map.stores.iter_mut().for_each(|store| store.level = 0);

@@ -11,7 +11,7 @@ use super::finding::problem;
 
 /// Maximum number of concurrent trial files. It is small because a trial file may be as large as a whole
 /// span.
-const AT_ONCE: usize = 4;
+const TRIAL_CONCURRENCY: usize = 4;
 const ADVICE: &str = "check the other problems, `eggsctl disk ls` and the logs of the hosts";
 
 /// Returns the layouts that work, and a problem for each layout that fails. Each layout is tried in the first
@@ -37,7 +37,7 @@ pub async fn try_layouts(client: &Client, places: &[PolicyDirectory]) -> (Vec<St
     let tried = trials.into_iter().map(|(layout, place, directory, size)| async move {
         (layout, place, Box::pin(try_file(client, &directory, size)).await)
     });
-    let mut tried = futures_util::stream::iter(tried.collect::<Vec<_>>()).buffered(AT_ONCE);
+    let mut tried = futures_util::stream::iter(tried.collect::<Vec<_>>()).buffered(TRIAL_CONCURRENCY);
     while let Some((layout, place, outcome)) = tried.next().await {
         match outcome {
             Ok(stored_as) => {

@@ -39,7 +39,7 @@ pub struct FsckLoans {
 
 /// The outcome of checking a loan that was recorded on only one side.
 #[derive(Debug)]
-enum Verdict {
+enum LoanOutcome {
     Right,
     Returned,
     Restored,
@@ -57,7 +57,7 @@ pub(super) struct LoanCheck<'a> {
     /// The shards that have nameless files without loans.
     pub unlent: BTreeSet<ShardId>,
     /// False if loans may still be missing.
-    pub is_whole: bool,
+    pub is_complete: bool,
     pub counts: FsckLoans,
 }
 
@@ -75,30 +75,32 @@ impl<'a> LoanCheck<'a> {
         unsure.retain(|_, since| *since != 0);
         let upkeep = Upkeep::new(client);
         let counts = FsckLoans::default();
-        Ok(LoanCheck { client, upkeep, unsure, unlent: BTreeSet::new(), is_whole: true, counts })
+        Ok(LoanCheck { client, upkeep, unsure, unlent: BTreeSet::new(), is_complete: true, counts })
     }
 
     /// Rechecks and repairs the loans that were recorded on only one side.
-    pub async fn mend(&mut self, differences: Vec<Difference>, report: &mut FsckReport) -> Result<()> {
+    pub async fn repair(&mut self, differences: Vec<Difference>, report: &mut FsckReport) -> Result<()> {
         let this = &*self;
-        let looks = stream::iter(differences.clone()).map(|loan| this.mend_one(loan.parent, loan.child));
-        let verdicts: Vec<Verdict> = looks.buffered(REQUESTS_IN_FLIGHT).try_collect().await?;
+        let looks = stream::iter(differences.clone()).map(|loan| this.repair_one(loan.parent, loan.child));
+        let verdicts: Vec<LoanOutcome> = looks.buffered(REQUESTS_IN_FLIGHT).try_collect().await?;
         for (Difference { parent: lender, child: borrower, .. }, verdict) in
             differences.into_iter().zip(verdicts)
         {
-            self.counts.returned += u64::from(matches!(verdict, Verdict::Returned));
-            self.counts.restored += u64::from(matches!(verdict, Verdict::Restored));
-            self.is_whole &= !matches!(verdict, Verdict::Missing);
+            self.counts.returned += u64::from(matches!(verdict, LoanOutcome::Returned));
+            self.counts.restored += u64::from(matches!(verdict, LoanOutcome::Restored));
+            self.is_complete &= !matches!(verdict, LoanOutcome::Missing);
             let wrong = match verdict {
                 // Missing loans are expected after `recover`, and are only reported otherwise.
-                Verdict::Restored if self.unsure.is_empty() => {
+                LoanOutcome::Restored if self.unsure.is_empty() => {
                     "which had no loan for it; the loan was made again"
                 }
-                Verdict::Missing => "which has no loan for it; run fsck as an admin to make the loan again",
-                Verdict::LenderGone => {
+                LoanOutcome::Missing => {
+                    "which has no loan for it; run fsck as an admin to make the loan again"
+                }
+                LoanOutcome::LenderGone => {
                     "which is gone; `eggsctl verify -r / --history` names the files that cannot be read"
                 }
-                Verdict::Right | Verdict::Returned | Verdict::Restored => continue,
+                LoanOutcome::Right | LoanOutcome::Returned | LoanOutcome::Restored => continue,
             };
             let message = format!("file {borrower} uses bytes of {lender}, {wrong}");
             report.add("LN-1".to_owned(), format!("shard {}", borrower.shard()), message);
@@ -106,37 +108,37 @@ impl<'a> LoanCheck<'a> {
         Ok(())
     }
 
-    async fn mend_one(&self, lender: InodeId, borrower: InodeId) -> Result<Verdict> {
+    async fn repair_one(&self, lender: InodeId, borrower: InodeId) -> Result<LoanOutcome> {
         let loan = pb::Loan { lender: lender.0, borrower: borrower.0 };
         let state = self.state(loan).await?;
         let next = self.upkeep.borrowers(lender, InodeId(borrower.0.saturating_sub(1)), 1).await?;
         match (state, next.is_some_and(|next| next.borrowers.first() == Some(&borrower.0))) {
             (LoanState::Over, true) => {
                 let returned = self.give_back(lender.shard(), vec![loan]).await?;
-                Ok(returned.map_or(Verdict::Right, |_| Verdict::Returned))
+                Ok(returned.map_or(LoanOutcome::Right, |_| LoanOutcome::Returned))
             }
             (LoanState::Needed, false) => self.restore(loan).await,
             // The writer may have a receipt for a loan that was lost.
             (LoanState::Pending, false) if self.unsure.contains_key(&lender.shard()) => {
                 self.restore(loan).await
             }
-            _ => Ok(Verdict::Right),
+            _ => Ok(LoanOutcome::Right),
         }
     }
 
-    async fn restore(&self, loan: pb::Loan) -> Result<Verdict> {
+    async fn restore(&self, loan: pb::Loan) -> Result<LoanOutcome> {
         let shard = InodeId(loan.lender).shard();
         let op = write_op::Op::Lend(pb::Lend { loans: vec![loan] });
         let verdict = match if_allowed(self.upkeep.write(shard, op).await)? {
-            None => Verdict::Missing,
-            Some(write_result::Result::Lend(reply)) if reply.receipts.is_empty() => Verdict::LenderGone,
-            Some(write_result::Result::Lend(_)) => Verdict::Restored,
+            None => LoanOutcome::Missing,
+            Some(write_result::Result::Lend(reply)) if reply.receipts.is_empty() => LoanOutcome::LenderGone,
+            Some(write_result::Result::Lend(_)) => LoanOutcome::Restored,
             Some(_) => return Err(ClientError::other_reply("lend")),
         };
         match (self.state(loan).await?, verdict) {
             // The janitor had already returned the loan.
-            (LoanState::Over, _) => self.give_back(shard, vec![loan]).await.map(|_| Verdict::Right),
-            (LoanState::Pending, Verdict::LenderGone) => Ok(Verdict::Right),
+            (LoanState::Over, _) => self.give_back(shard, vec![loan]).await.map(|_| LoanOutcome::Right),
+            (LoanState::Pending, LoanOutcome::LenderGone) => Ok(LoanOutcome::Right),
             (_, verdict) => Ok(verdict),
         }
     }
@@ -155,7 +157,7 @@ impl<'a> LoanCheck<'a> {
     pub async fn end(mut self, report: &mut FsckReport) -> Result<FsckLoans> {
         for (&shard, &unsure_since) in &self.unsure {
             let trust = write_op::Op::TrustLoans(pb::TrustLoans { unsure_since });
-            if !self.is_whole || if_allowed(self.upkeep.write(shard, trust).await)?.is_none() {
+            if !self.is_complete || if_allowed(self.upkeep.write(shard, trust).await)?.is_none() {
                 let message = "purged files keep their space until the janitor or an admin's fsck has checked all loans; \
                                while anything is locked, that fsck needs the cluster secret";
                 report.add("recovered".to_owned(), "/".to_owned(), message.to_owned());

@@ -8,19 +8,19 @@ use eggs_proto::InodeId;
 use eggs_proto::limits::PATH_BYTES_MAX;
 use futures_util::{StreamExt, stream};
 
-use super::{DIRECTORIES_IN_FLIGHT, Edge, FINDINGS_MAX, Suspicion, is_of_one};
+use super::{DIRECTORIES_IN_FLIGHT, DirectoryEdge, FINDINGS_MAX, Suspicion, is_item_error};
 use crate::Client;
 use crate::error::Result;
 use crate::types::Entry;
 
 /// Maps each directory to be listed to the child directories whose names are searched for in it.
-type Places = BTreeMap<InodeId, BTreeSet<InodeId>>;
+type ChildrenByParent = BTreeMap<InodeId, BTreeSet<InodeId>>;
 
 impl Client {
     /// Turns mismatches between directory owners and directory entries into suspicions.
     pub(super) async fn suspect(&self, differences: Vec<Difference>) -> Result<Vec<Suspicion>> {
         let mut unnamed = Vec::new();
-        let mut places = Places::new();
+        let mut places = ChildrenByParent::new();
         for Difference { parent, child, surplus } in differences {
             if surplus > 0 {
                 unnamed.push(child);
@@ -34,7 +34,7 @@ impl Client {
         let mut suspicions: Vec<Suspicion> = orphans.map(Suspicion::Orphan).collect();
         let owners = self.owners(names.keys().copied().collect()).await?;
         // A directory that was found elsewhere may have a name in its owner, too.
-        let mut owned = Places::new();
+        let mut owned = ChildrenByParent::new();
         for &(child, owner) in &owners {
             if let Some(owner) = owner
                 && names[&child].iter().all(|name| name.directory != owner)
@@ -52,11 +52,11 @@ impl Client {
     }
 
     /// Finds the names that point to the given directories, grouped by target directory.
-    async fn names(&self, places: Places) -> Result<BTreeMap<InodeId, Vec<Edge>>> {
+    async fn names(&self, places: ChildrenByParent) -> Result<BTreeMap<InodeId, Vec<DirectoryEdge>>> {
         let mut lists = stream::iter(places)
             .map(|(directory, children)| self.names_for(directory, children))
             .buffer_unordered(DIRECTORIES_IN_FLIGHT);
-        let mut names = BTreeMap::<InodeId, Vec<Edge>>::new();
+        let mut names = BTreeMap::<InodeId, Vec<DirectoryEdge>>::new();
         while let Some(found) = lists.next().await {
             for (child, name) in found? {
                 names.entry(child).or_default().push(name);
@@ -71,7 +71,7 @@ impl Client {
         &self,
         directory: InodeId,
         children: BTreeSet<InodeId>,
-    ) -> Result<Vec<(InodeId, Edge)>> {
+    ) -> Result<Vec<(InodeId, DirectoryEdge)>> {
         let mut names = Vec::new();
         // Each child has one name, unless something is wrong.
         let most = children.len() + FINDINGS_MAX;
@@ -80,11 +80,11 @@ impl Client {
             for entry in found.take(most - names.len()) {
                 // Copy the name, because a slice of the reply would keep the whole reply in memory.
                 let name = Bytes::copy_from_slice(&entry.name);
-                names.push((entry.target, Edge { directory, name, created_at: entry.created_at }));
+                names.push((entry.target, DirectoryEdge { directory, name, created_at: entry.created_at }));
             }
         };
         match self.list_whole(directory, see).await {
-            Err(error) if !is_of_one(&error) => Err(error),
+            Err(error) if !is_item_error(&error) => Err(error),
             _ => Ok(names),
         }
     }
@@ -113,7 +113,11 @@ impl Client {
     }
 
     /// Returns the path of a name. `paths` caches the directory paths from earlier calls.
-    pub(super) async fn path_to(&self, name: &Edge, paths: &mut BTreeMap<InodeId, String>) -> String {
+    pub(super) async fn path_to(
+        &self,
+        name: &DirectoryEdge,
+        paths: &mut BTreeMap<InodeId, String>,
+    ) -> String {
         let directory = match paths.remove(&name.directory) {
             Some(path) => path,
             None => self.path_of(name.directory).await,
@@ -125,11 +129,11 @@ impl Client {
 }
 
 /// Returns the suspicions about a directory that has the given owner and names.
-fn wrong_names(child: InodeId, owner: Option<InodeId>, names: &[Edge]) -> Vec<Suspicion> {
+fn wrong_names(child: InodeId, owner: Option<InodeId>, names: &[DirectoryEdge]) -> Vec<Suspicion> {
     let elsewhere = names.iter().filter(|name| Some(name.directory) != owner);
     let mut suspicions: Vec<_> = elsewhere.map(|name| Suspicion::WrongOwner(child, name.clone())).collect();
     if let [first, others @ ..] = names {
-        let two = |other: &Edge| Suspicion::TwoNames(child, first.clone(), other.clone());
+        let two = |other: &DirectoryEdge| Suspicion::TwoNames(child, first.clone(), other.clone());
         suspicions.extend(others.iter().map(two));
     }
     suspicions
@@ -142,21 +146,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_has_one_name_and_has_it_in_its_owner() {
+    fn directory_must_have_one_name_in_its_owner() {
         let [child, owner, other] = [7, 8, 9].map(InodeId);
-        let name = |directory, name: &'static str| Edge { directory, name: name.into(), created_at: Time(1) };
+        let name = |directory, name: &'static str| DirectoryEdge {
+            directory,
+            name: name.into(),
+            created_at: Time(1),
+        };
         let right = name(owner, "a");
         let again = name(owner, "b");
         let elsewhere = name(other, "a");
-        let wrong = |names: &[&Edge]| {
-            let names: Vec<Edge> = names.iter().copied().cloned().collect();
+        let wrong = |names: &[&DirectoryEdge]| {
+            let names: Vec<DirectoryEdge> = names.iter().copied().cloned().collect();
             wrong_names(child, Some(owner), &names)
         };
         // The directory was created, or moved there, after the pass checked it.
         assert_eq!(wrong(&[&right]), []);
         // The directory was moved away after the pass checked it.
         assert_eq!(wrong(&[]), []);
-        let two = |other: &Edge| Suspicion::TwoNames(child, right.clone(), other.clone());
+        let two = |other: &DirectoryEdge| Suspicion::TwoNames(child, right.clone(), other.clone());
         assert_eq!(wrong(&[&right, &again]), [two(&again)]);
         let misplaced = || Suspicion::WrongOwner(child, elsewhere.clone());
         assert_eq!(wrong(&[&elsewhere]), [misplaced()]);

@@ -15,7 +15,7 @@ use eggs_wire_core::ask::shortened;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 
-use super::{DIRECTORIES_IN_FLIGHT, Suspicion, is_of_one, is_unreadable};
+use super::{DIRECTORIES_IN_FLIGHT, Suspicion, is_item_error, is_unreadable};
 use crate::Client;
 use crate::error::{ClientError, Result};
 use crate::types::{Entry, FsckProgress, FsckReport, ListOptions};
@@ -30,7 +30,7 @@ const OWNERS_AT_ONCE: usize = 1000;
 const PAGE_ENTRIES: u32 = 1000;
 /// Maximum number of owners that stay cached between two pages of a shard's check. Most directories are near
 /// their owners.
-const WAYS_MAX: usize = 1 << 16;
+const CACHED_OWNERS_MAX: usize = 1 << 16;
 /// Maximum number of suspicions that a pass keeps, not counting the differences in [`Edges`].
 const SUSPICIONS_MAX: usize = 1 << 17;
 
@@ -39,7 +39,7 @@ const SUSPICIONS_MAX: usize = 1 << 17;
 pub(super) type Owned = (InodeId, Option<InodeId>);
 
 /// Results of one fsck pass so far.
-pub(super) struct Survey<'a> {
+pub(super) struct FsckSurvey<'a> {
     pub report: FsckReport,
     /// Compares the owners that directories record with the names that point to them, and the two sides of
     /// each loan.
@@ -53,7 +53,7 @@ pub(super) struct Survey<'a> {
     progress: &'a mut (dyn FnMut(FsckProgress) + Send),
 }
 
-impl Survey<'_> {
+impl FsckSurvey<'_> {
     fn suspect(&mut self, suspicion: Suspicion) {
         if self.suspicions.len() < SUSPICIONS_MAX {
             self.suspicions.push(suspicion);
@@ -87,7 +87,7 @@ impl Survey<'_> {
         self.nameless_files = self.nameless_files.saturating_add(page.nameless_files);
         self.unlent.extend((!page.unlent.is_empty()).then_some(shard));
         self.report.shards_checked += u32::from(page.cursor.is_empty());
-        self.tell();
+        self.report_progress();
     }
 
     /// Records a visited directory. `listed` is its number of entries, or the error from listing it.
@@ -102,10 +102,10 @@ impl Survey<'_> {
         if let Err(error) = listed {
             self.suspect(Suspicion::NotListed(directory, error.to_string()));
         }
-        self.tell();
+        self.report_progress();
     }
 
-    fn tell(&mut self) {
+    fn report_progress(&mut self) {
         (self.progress)(self.report.progress());
     }
 }
@@ -118,10 +118,10 @@ impl Client {
         share: Share,
         lost: &BTreeSet<InodeId>,
         progress: &'a mut (dyn FnMut(FsckProgress) + Send),
-    ) -> Result<Survey<'a>> {
+    ) -> Result<FsckSurvey<'a>> {
         let report = FsckReport::default();
         let edges = Edges::new(share);
-        let survey = Mutex::new(Survey {
+        let survey = Mutex::new(FsckSurvey {
             report,
             edges,
             suspicions: Vec::new(),
@@ -139,7 +139,7 @@ impl Client {
         &self,
         shard: ShardId,
         lost: &BTreeSet<InodeId>,
-        survey: &Mutex<Survey<'_>>,
+        survey: &Mutex<FsckSurvey<'_>>,
     ) -> Result<()> {
         let mut ways = Ancestry::new(lost);
         let mut cursor = Bytes::new();
@@ -148,7 +148,7 @@ impl Client {
             cursor = page.cursor.clone();
             let directories = std::mem::take(&mut page.living_directories);
             survey.lock().add_page(shard, page);
-            if ways.known() > WAYS_MAX {
+            if ways.known() > CACHED_OWNERS_MAX {
                 ways = Ancestry::new(lost);
             }
             self.survey_directories(directories.into_iter().map(InodeId).collect(), &mut ways, survey)
@@ -172,12 +172,12 @@ impl Client {
         &self,
         directories: Vec<InodeId>,
         ways: &mut Ancestry,
-        survey: &Mutex<Survey<'_>>,
+        survey: &Mutex<FsckSurvey<'_>>,
     ) -> Result<()> {
         let mut directories = self.owners(directories).await?;
         // Skip the directories that were removed since the check.
         directories.retain(|(_, owner)| owner.is_some());
-        self.find_ways(&directories, ways).await?;
+        self.resolve_ancestry(&directories, ways).await?;
         let mut ends = Vec::with_capacity(directories.len());
         for (directory, owner) in directories {
             if let Some(owner) = owner.filter(|_| directory != InodeId::ROOT) {
@@ -191,7 +191,7 @@ impl Client {
 
     /// Follows the owners of all the directories in parallel, until the end of every chain of owners is
     /// known.
-    async fn find_ways(&self, directories: &[Owned], ways: &mut Ancestry) -> Result<()> {
+    async fn resolve_ancestry(&self, directories: &[Owned], ways: &mut Ancestry) -> Result<()> {
         for &(directory, owner) in directories {
             ways.learn(directory, owner);
         }
@@ -211,7 +211,7 @@ impl Client {
         }
     }
 
-    async fn survey_names(&self, directory: InodeId, end: End, survey: &Mutex<Survey<'_>>) -> Result<()> {
+    async fn survey_names(&self, directory: InodeId, end: End, survey: &Mutex<FsckSurvey<'_>>) -> Result<()> {
         let mut entries = 0;
         let see = |page: Vec<Entry>| {
             entries += page.len() as u64;
@@ -222,7 +222,7 @@ impl Client {
         };
         let listed = self.list_whole(directory, see).await;
         if let Err(error) = &listed
-            && !is_of_one(error)
+            && !is_item_error(error)
         {
             return listed;
         }
@@ -239,7 +239,7 @@ impl Client {
         let options = ListOptions { page: PAGE_ENTRIES, ..ListOptions::default() };
         // Do not wait for locks, because a lock's holder may no longer exist.
         let listing = crate::Listing::new(self, directory, options, directory.to_string().into());
-        let mut listing = listing.with_what_is_locked();
+        let mut listing = listing.with_locked_names();
         while let Some(page) = listing.next_page().await? {
             see(page);
         }

@@ -11,7 +11,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::{Request, Response, Status};
 
 use super::*;
-use crate::connection::shared::Shared;
+use crate::connection::shared::ClientShared;
 use crate::types::Options;
 
 const ROOT: InodeId = InodeId::ROOT;
@@ -60,7 +60,7 @@ async fn connect(shard: FakeShard) -> (Client, AbortOnDropHandle<()>) {
     let server = tokio::spawn(async move {
         server.serve_with_incoming(TcpListenerStream::new(listener)).await.unwrap();
     });
-    let shared = Shared::new(Options::new(address.clone()), ClusterId([1; 16]), None, None);
+    let shared = ClientShared::new(Options::new(address.clone()), ClusterId([1; 16]), None, None);
     let store = pb::StoreInfo { id: 1, address, ..Default::default() };
     let group = pb::GroupPlace { group: ROOT.shard().0.into(), voters: vec![1], ..Default::default() };
     shared.learn(&pb::ClusterMapReply { stores: vec![store], groups: vec![group], ..Default::default() });
@@ -72,17 +72,17 @@ fn directories() -> [InodeId; 3] {
 }
 
 #[tokio::test]
-async fn a_directory_that_cannot_be_read_does_not_end_the_check() {
+async fn unreadable_directory_does_not_abort_fsck() {
     let [named, damaged, other] = directories();
     let (client, _server) = connect(FakeShard { named, damaged }).await;
     let owners = client.owners(vec![named, damaged, other]).await.unwrap();
     assert_eq!(owners, [(named, Some(ROOT)), (damaged, None), (other, Some(ROOT))]);
-    let name = Edge { directory: ROOT, name: "damaged".into(), created_at: Time(1) };
+    let name = DirectoryEdge { directory: ROOT, name: "damaged".into(), created_at: Time(1) };
     assert!(!client.holds(&Suspicion::WrongOwner(damaged, name)).await.unwrap());
 }
 
 #[tokio::test]
-async fn a_directory_that_has_got_its_name_is_not_suspected() {
+async fn directory_named_during_check_is_not_an_orphan() {
     let [named, damaged, unnamed] = directories();
     let (client, _server) = connect(FakeShard { named, damaged }).await;
     let differences = [named, unnamed].map(|child| Difference { parent: ROOT, child, surplus: 1 });

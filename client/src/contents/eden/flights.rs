@@ -12,9 +12,9 @@ use eggs_proto::{InodeId, pb};
 use futures_util::FutureExt as _;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{EdenFile, Form, Prepared, Spare, without_spans};
+use super::{EdenFile, PreparedBody, PreparedSpan, SpareBuffers, without_spans};
 use crate::contents::extra_memory::{self, ExtraMemory};
-use crate::contents::span_writer::{SpanWriter, Written, eden_reply};
+use crate::contents::span_writer::{SpanWriter, WrittenSpan, eden_reply};
 use crate::contents::unpublished::Unpublished;
 use crate::error::{ClientError, Result};
 
@@ -34,22 +34,22 @@ pub(crate) enum Overlap {
 
 /// A span that has been placed but not yet certified by its writer.
 #[derive(Debug)]
-pub(super) struct Flight {
+pub(super) struct SpanInFlight {
     /// Declared before `aside`, so that on drop the block writes stop before their eden file is abandoned.
-    state: State,
+    state: SpanFlightState,
     offset: u64,
-    aside: Option<Aside>,
+    aside: Option<StagedSpan>,
 }
 
 #[derive(Debug)]
-pub(super) struct Aside {
+pub(super) struct StagedSpan {
     file: InodeId,
     begun: Unpublished,
 }
 
 #[derive(Debug)]
-enum State {
-    Writing(AbortOnDropHandle<Result<(Written, Proven)>>),
+enum SpanFlightState {
+    Writing(AbortOnDropHandle<Result<(WrittenSpan, Proven)>>),
     Written(Proven),
     Failed(ClientError),
 }
@@ -61,7 +61,7 @@ struct Proven {
     _later: AbortOnDropHandle<()>,
 }
 
-impl Flight {
+impl SpanInFlight {
     pub async fn give_up(self) {
         drop(self.state);
         if let Some(aside) = self.aside {
@@ -72,17 +72,17 @@ impl Flight {
 
 impl EdenFile {
     /// Places the next span and starts writing its blocks. Waits while too many spans are in flight.
-    pub async fn push(&mut self, span: Prepared, spare: &mut Spare) -> Result<()> {
+    pub async fn push(&mut self, span: PreparedSpan, spare: &mut SpareBuffers) -> Result<()> {
         match self.spans_at_a_time(&span) {
             1 => self.push_in_line(span, spare).await,
-            most => Box::pin(self.push_aside(span, most, spare)).await,
+            most => Box::pin(self.push_staged(span, most, spare)).await,
         }
     }
 
-    fn spans_at_a_time(&self, span: &Prepared) -> usize {
-        let map = self.client.shared.map_at_hand();
+    fn spans_at_a_time(&self, span: &PreparedSpan) -> usize {
+        let map = self.client.shared.cached_map();
         match (&span.body, &self.overlap) {
-            (Form::Blocks { encoded, .. }, Overlap::Allowed(_))
+            (PreparedBody::Blocks { encoded, .. }, Overlap::Allowed(_))
                 if map.has_level_drives && !self.flights.is_empty() =>
             {
                 map.width.spans(encoded.layout.blocks())
@@ -92,7 +92,7 @@ impl EdenFile {
     }
 
     /// Certifies the previous span and places the new span, in one request.
-    async fn push_in_line(&mut self, span: Prepared, spare: &mut Spare) -> Result<()> {
+    async fn push_in_line(&mut self, span: PreparedSpan, spare: &mut SpareBuffers) -> Result<()> {
         let certify = self.settle(spare).await?.or_else(|| self.certify.take());
         let (new, new_blocks) = span.describe(self.sum.length, &self.client.shared, &self.avoid, self.spills);
         let reply = match &self.begun {
@@ -103,11 +103,11 @@ impl EdenFile {
         self.write(span, machine.transpose().map_err(ClientError::protocol)?, None)
     }
 
-    async fn push_aside(&mut self, span: Prepared, most: usize, spare: &mut Spare) -> Result<()> {
-        while self.land_one(spare).now_or_never().is_some() {}
+    async fn push_staged(&mut self, span: PreparedSpan, most: usize, spare: &mut SpareBuffers) -> Result<()> {
+        while self.wait_for_one_span(spare).now_or_never().is_some() {}
         self.join_written().await?;
-        while !self.make_room(&span, most) {
-            self.land_one(spare).await;
+        while !self.reserve_capacity(&span, most) {
+            self.wait_for_one_span(spare).await;
             self.join_written().await?;
         }
         let shared = &self.client.shared;
@@ -120,15 +120,18 @@ impl EdenFile {
         let result = results.pop().ok_or_else(|| ClientError::other_reply("write"))?;
         let reply = eden_reply(result, &self.what)?;
         let machine = new_blocks.map(|new_blocks| WriteSpan::answered(&new_blocks, &reply));
-        let aside = Aside { file: InodeId(reply.file), begun };
+        let aside = StagedSpan { file: InodeId(reply.file), begun };
         self.write(span, machine.transpose().map_err(ClientError::protocol)?, Some(aside))
     }
 
     /// Returns whether another span may be sent now, reserving memory for it if needed. A writer keeps the
     /// memory that it has reserved, because it keeps the buffers.
-    fn make_room(&mut self, span: &Prepared, most: usize) -> bool {
-        let writing = self.flights.iter().filter(|flight| matches!(flight.state, State::Writing(_))).count();
-        let (Overlap::Allowed(memory), Form::Blocks { encoded, .. }) = (&mut self.overlap, &span.body) else {
+    fn reserve_capacity(&mut self, span: &PreparedSpan, most: usize) -> bool {
+        let writing =
+            self.flights.iter().filter(|flight| matches!(flight.state, SpanFlightState::Writing(_))).count();
+        let (Overlap::Allowed(memory), PreparedBody::Blocks { encoded, .. }) =
+            (&mut self.overlap, &span.body)
+        else {
             return writing == 0;
         };
         if writing >= most || self.flights.len() >= FLIGHTS_MAX {
@@ -145,9 +148,9 @@ impl EdenFile {
     /// Starts writing the blocks of a placed span. A span without blocks needs no writes.
     pub(super) fn write(
         &mut self,
-        span: Prepared,
+        span: PreparedSpan,
         machine: Option<WriteSpan>,
-        aside: Option<Aside>,
+        aside: Option<StagedSpan>,
     ) -> Result<()> {
         let &(file, cookie, _) = self.begun.as_ref().ok_or_else(without_spans)?;
         let offset = self.sum.length;
@@ -165,33 +168,39 @@ impl EdenFile {
             let later = tokio::spawn(writer.certify_later(certify.clone(), joins));
             Ok((written, Proven { certify, _later: AbortOnDropHandle::new(later) }))
         });
-        self.flights.push_back(Flight { state: State::Writing(AbortOnDropHandle::new(task)), offset, aside });
+        self.flights.push_back(SpanInFlight {
+            state: SpanFlightState::Writing(AbortOnDropHandle::new(task)),
+            offset,
+            aside,
+        });
         Ok(())
     }
 
     /// Waits for all spans. If no span was staged, returns the certification of the span in progress, which
     /// the caller must still send.
-    pub(super) async fn settle(&mut self, spare: &mut Spare) -> Result<Option<pb::CertifySpan>> {
+    pub(super) async fn settle(&mut self, spare: &mut SpareBuffers) -> Result<Option<pb::CertifySpan>> {
         let has_aside = self.flights.iter().any(|flight| flight.aside.is_some());
         while let Some(first) = self.flights.front() {
             match &first.state {
-                State::Writing(_) => self.land_one(spare).await,
-                State::Written(proven) if !has_aside => {
+                SpanFlightState::Writing(_) => self.wait_for_one_span(spare).await,
+                SpanFlightState::Written(proven) if !has_aside => {
                     let certify = proven.certify.clone();
                     self.flights.clear();
                     return Ok(Some(certify));
                 }
-                State::Written(_) | State::Failed(_) => Box::pin(self.join_written()).await?,
+                SpanFlightState::Written(_) | SpanFlightState::Failed(_) => {
+                    Box::pin(self.join_written()).await?
+                }
             }
         }
         Ok(None)
     }
 
     /// Waits until the blocks of one more span are written or have failed.
-    async fn land_one(&mut self, spare: &mut Spare) {
+    async fn wait_for_one_span(&mut self, spare: &mut SpareBuffers) {
         let (at, ended) = poll_fn(|context| {
             for (at, flight) in self.flights.iter_mut().enumerate() {
-                if let State::Writing(task) = &mut flight.state
+                if let SpanFlightState::Writing(task) = &mut flight.state
                     && let Poll::Ready(ended) = task.poll_unpin(context)
                 {
                     return Poll::Ready((at, ended));
@@ -207,13 +216,13 @@ impl EdenFile {
         self.flights[at].state = match ended.flatten() {
             Ok((written, proven)) => {
                 self.learn_from(written, spare);
-                State::Written(proven)
+                SpanFlightState::Written(proven)
             }
-            Err(error) => State::Failed(error),
+            Err(error) => SpanFlightState::Failed(error),
         };
     }
 
-    fn learn_from(&mut self, written: Written, spare: &mut Spare) {
+    fn learn_from(&mut self, written: WrittenSpan, spare: &mut SpareBuffers) {
         if self.avoid.len() + written.avoid.len() <= AVOID_MAX {
             self.avoid.extend(written.avoid);
         } else {
@@ -228,19 +237,21 @@ impl EdenFile {
     /// Certifies the written spans at the front of the queue, and joins them to the file. Can be called again
     /// after a shard failure.
     async fn join_written(&mut self) -> Result<()> {
-        while let Some(first @ Flight { state: State::Written(proven), .. }) = self.flights.front() {
+        while let Some(first @ SpanInFlight { state: SpanFlightState::Written(proven), .. }) =
+            self.flights.front()
+        {
             self.join(first, proven).await?;
             if let Some(mut aside) = self.flights.pop_front().and_then(|joined| joined.aside) {
                 aside.begun.published(aside.file);
             }
         }
         self.flights.iter().try_for_each(|flight| match &flight.state {
-            State::Failed(error) => Err(error.clone()),
-            State::Writing(_) | State::Written(_) => Ok(()),
+            SpanFlightState::Failed(error) => Err(error.clone()),
+            SpanFlightState::Writing(_) | SpanFlightState::Written(_) => Ok(()),
         })
     }
 
-    async fn join(&self, flight: &Flight, proven: &Proven) -> Result<()> {
+    async fn join(&self, flight: &SpanInFlight, proven: &Proven) -> Result<()> {
         let &(file, cookie, _) = self.begun.as_ref().ok_or_else(without_spans)?;
         let op = pb::ExtendEden {
             file: flight.aside.as_ref().map_or(file, |aside| aside.file).0,

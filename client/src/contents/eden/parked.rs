@@ -37,7 +37,7 @@ impl EdenFile {
             self.may_be_linked = false;
             return Err(error);
         }
-        self.has_name(inode);
+        self.mark_published(inode);
         Ok(Parked { inode, _keeper: keeper })
     }
 }

@@ -15,7 +15,7 @@ use eggs_client_core::reservations::{Kind, Reservation, is_outdated};
 use eggs_proto::pb::{write_op, write_result};
 use eggs_proto::{InodeId, pb};
 
-use super::{EdenFile, Prepared};
+use super::{EdenFile, PreparedSpan};
 use crate::contents::unpublished::Unpublished;
 use crate::contents::writer::published;
 use crate::error::{ClientError, Result, if_found};
@@ -24,10 +24,10 @@ use crate::types::{Published, Replace};
 
 /// Timeout for writing to reserved places. Slower blocks are rewritten in the normal way, which can replace
 /// slow disks.
-const PATIENCE: Duration = Duration::from_secs(2);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A reservation that a writer has taken. The reservation is abandoned when this value is dropped.
-pub(crate) struct Places {
+pub(crate) struct TakenReservation {
     kind: Kind,
     reservation: Reservation,
     begun: Unpublished,
@@ -35,7 +35,7 @@ pub(crate) struct Places {
 
 /// A file in reserved places for which `LinkEden` has been sent.
 #[derive(Debug)]
-pub(super) struct Attempt {
+pub(super) struct ReservedLinkAttempt {
     file: InodeId,
     cookie: u64,
     sum: Crc,
@@ -45,10 +45,10 @@ pub(super) struct Attempt {
 
 impl EdenFile {
     /// Takes reserved places for the file's only span, if the client has any.
-    pub fn places(&self, storage: Storage) -> Result<Option<Places>> {
+    pub fn places(&self, storage: Storage) -> Result<Option<TakenReservation>> {
         let shared = &self.client.shared;
         // Only the shard knows whether a span should spill.
-        let may_spill = self.spills && shared.map_at_hand().has_bucket;
+        let may_spill = self.spills && shared.cached_map().has_bucket;
         let is_plain = !self.has_begun() && !may_spill && self.more.afterwards.is_none();
         let Some(kind) = Kind::of(self.directory.shard(), storage).filter(|_| is_plain) else {
             return Ok(None);
@@ -56,7 +56,7 @@ impl EdenFile {
         let Storage::Blocks { layout, .. } = storage else { return Ok(None) };
         let Some(reservation) = shared.take_places(kind, layout, self.directory) else { return Ok(None) };
         let begun = Unpublished::of(shared, reservation.file, reservation.cookie, shared.elapsed())?;
-        Ok(Some(Places { kind, reservation, begun }))
+        Ok(Some(TakenReservation { kind, reservation, begun }))
     }
 
     /// Combines [`EdenFile::push`] and [`EdenFile::link`], using reserved places. Returns `None` if the
@@ -64,8 +64,8 @@ impl EdenFile {
     /// [`EdenFile::end_attempt`] before linking the file in any way.
     pub async fn link_in(
         &mut self,
-        Places { kind, reservation, begun }: Places,
-        span: Prepared,
+        TakenReservation { kind, reservation, begun }: TakenReservation,
+        span: PreparedSpan,
         (name, replace, expected): (&Bytes, Replace, u64),
     ) -> Result<Option<Published>> {
         let shared = self.client.shared.clone();
@@ -80,7 +80,7 @@ impl EdenFile {
         let Some((blocks, encoded)) = blocks.zip(span.into_encoded()) else { return Ok(None) };
         let writes = reservation.into_writes(&blocks);
         let first_block = writes.first().map(|write| write.block);
-        let proofs = match shared.write_without_retry(writes, &encoded, PATIENCE).await {
+        let proofs = match shared.write_without_retry(writes, &encoded, WRITE_TIMEOUT).await {
             Ok(proofs) => proofs,
             Err(why) => {
                 tracing::debug!(%file, %why, "blocks not written to their reserved places");
@@ -99,7 +99,7 @@ impl EdenFile {
             contents: Some(pb::ReservedContents { attributes, more, span: Some(new) }),
             ..self.naming(name, replace, expected)
         });
-        self.attempt = Some(Attempt { file, cookie, sum, expected, begun });
+        self.attempt = Some(ReservedLinkAttempt { file, cookie, sum, expected, begun });
         let result = shared.write_fenced(self.directory, op, self.fence.as_ref()).await?;
         if matches!(&result.result, Some(write_result::Result::Error(error)) if is_outdated(error)) {
             shared.places_failed(kind);
@@ -120,7 +120,7 @@ impl EdenFile {
     /// Ensures that the last attempt can no longer take effect. Returns the published file if the attempt had
     /// already succeeded and its reply was lost.
     pub async fn end_attempt(&mut self) -> Result<Option<Published>> {
-        let Some(&Attempt { file, cookie, sum, expected, .. }) = self.attempt.as_ref() else {
+        let Some(&ReservedLinkAttempt { file, cookie, sum, expected, .. }) = self.attempt.as_ref() else {
             return Ok(None);
         };
         let abandon = write_op::Op::AbandonEden(pb::AbandonEden { file: file.0, cookie });

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use tokio::sync::Mutex;
 
-use crate::contents::reader::Open;
+use crate::contents::reader::ReaderState;
 use crate::contents::reader::stream::FileStream;
 use crate::error::Result;
 
@@ -18,22 +18,22 @@ use crate::error::Result;
 const READ_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Debug, Default)]
-pub(crate) struct Ahead {
+pub(crate) struct FileReadAhead {
     /// The current sequence of reads. A read that finds it locked bypasses read-ahead.
-    sequence: Mutex<Sequence>,
+    sequence: Mutex<ReadSequence>,
 }
 
 #[derive(Debug, Default)]
-struct Sequence {
+struct ReadSequence {
     reads: eggs_client_core::ahead::Ahead,
     stream: Option<FileStream>,
     /// Bytes received from the stream but not yet returned to a caller.
     rest: Bytes,
 }
 
-impl Ahead {
+impl FileReadAhead {
     /// Serves a read that continues a sequence. Returns `None` if the caller must fetch the bytes itself.
-    pub async fn serve(&self, open: &Arc<Open>, offset: u64, length: usize) -> Option<Bytes> {
+    pub async fn serve(&self, open: &Arc<ReaderState>, offset: u64, length: usize) -> Option<Bytes> {
         let size = open.metadata.size;
         if length == 0 || length > READ_BYTES_MAX || offset >= size {
             return None;
@@ -46,7 +46,7 @@ impl Ahead {
         };
         if sequence.stream.is_none() {
             // Stream from a second handle, because the open file must not keep itself alive.
-            sequence.stream = Some(FileStream::carefully(Arc::new(open.twin()), offset, window));
+            sequence.stream = Some(FileStream::with_initial_window(Arc::new(open.twin()), offset, window));
         }
         // If this read is dropped, the bytes that it took from the stream are lost. Reset the sequence, and
         // only restore it once this read has finished.
@@ -62,7 +62,7 @@ impl Ahead {
     }
 }
 
-impl Sequence {
+impl ReadSequence {
     async fn take(&mut self, length: usize) -> Result<Bytes> {
         let mut whole = BytesMut::new();
         loop {

@@ -9,7 +9,7 @@ use eggs_proto::{InodeId, pb};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 
-use super::{FileReader, Open};
+use super::{FileReader, ReaderState};
 use crate::Client;
 use crate::error::{Result, if_found};
 use crate::types::Published;
@@ -30,7 +30,7 @@ pub struct WrittenVersion {
 
 /// A previously opened file, without its spans. This value does not keep the file in use.
 #[derive(Debug)]
-pub struct ClosedFile(Open);
+pub struct ClosedFile(ReaderState);
 
 impl WrittenVersion {
     /// Returns the version's entire contents, unless it has pieces.
@@ -75,8 +75,8 @@ impl ClosedFile {
     }
 }
 
-impl Open {
-    fn bare(&self) -> Open {
+impl ReaderState {
+    fn bare(&self) -> ReaderState {
         let mut open = self.twin();
         open.resolver.catalog = Arc::default();
         open.in_use = OnceLock::new();

@@ -12,7 +12,7 @@ use futures_util::future::BoxFuture;
 use super::FileReader;
 use crate::contents::local_file;
 use crate::contents::local_file::blocking;
-use crate::contents::resolver::Chunk;
+use crate::contents::resolver::ContentChunk;
 use crate::error::{ClientError, Result};
 
 /// The prefix of a file that a local file already contains.
@@ -107,7 +107,7 @@ impl FileReader {
         let output = Arc::new(output);
         let mut stream = self.stream(sum.length).unsummed();
         while let Some(chunks) = stream.next_segment().await? {
-            let bytes = chunks.into_iter().map(Chunk::into_bytes).collect::<Vec<_>>();
+            let bytes = chunks.into_iter().map(ContentChunk::into_bytes).collect::<Vec<_>>();
             let output = output.clone();
             let wrote = blocking(move || local_file::write_all(&output, &bytes, sum)).await?;
             sum = wrote.map_err(|error| self.on_output(error))?;

@@ -22,7 +22,7 @@ use futures_util::{StreamExt as _, stream};
 
 use super::{FileReader, join};
 use crate::contents::local_file::{self, blocking};
-use crate::contents::resolver::{BATCH_BYTES, Chunk, Resolver};
+use crate::contents::resolver::{BATCH_BYTES, ContentChunk, Resolver};
 use crate::error::{ClientError, Result};
 
 const BATCHES_IN_FLIGHT: usize = 3;
@@ -36,7 +36,7 @@ type SpanPart = (Range<u32>, Option<Bytes>);
 /// The next bytes of a damaged file.
 #[derive(Debug)]
 enum Salvaged {
-    Read(Chunk),
+    Read(ContentChunk),
     /// The length of an unreadable range.
     Missing(u64),
 }
@@ -74,7 +74,7 @@ impl FileReader {
                                 Some(last) if last.end == offset => last.end += length,
                                 _ => missing.push(offset..offset + length),
                             }
-                            Chunk::Hole(length)
+                            ContentChunk::Hole(length)
                         }
                     };
                     let bytes = chunk.into_bytes();
@@ -96,7 +96,7 @@ impl FileReader {
 
 impl Resolver {
     /// Returns the bytes of a range that come before its first unreadable page.
-    pub(super) async fn read_prefix(&self, range: Range<u64>) -> Result<Vec<Chunk>> {
+    pub(super) async fn read_prefix(&self, range: Range<u64>) -> Result<Vec<ContentChunk>> {
         let parts = self.salvage_extents(range, SalvageGoal::Prefix).await?;
         let read = |part| match part {
             Salvaged::Read(chunk) => Some(chunk),
@@ -115,7 +115,7 @@ impl Resolver {
     }
 
     /// Reads a range. Returns `None` if the range is damaged, or on offline disks.
-    async fn read_unless_damaged(&self, range: Range<u64>) -> Result<Option<Vec<Chunk>>> {
+    async fn read_unless_damaged(&self, range: Range<u64>) -> Result<Option<Vec<ContentChunk>>> {
         match self.read(range).await {
             Ok(chunks) => Ok(Some(chunks)),
             Err(ClientError::DataLost { .. }) => Ok(None),
@@ -145,7 +145,7 @@ impl Resolver {
                 };
                 match extent {
                     None => parts.push(Salvaged::Missing(end - start)),
-                    Some(Extent::Hole(length)) => parts.push(Salvaged::Read(Chunk::Hole(length))),
+                    Some(Extent::Hole(length)) => parts.push(Salvaged::Read(ContentChunk::Hole(length))),
                     Some(Extent::Stored(stored)) => {
                         let chunks = if (start..end) == whole {
                             None
@@ -187,7 +187,7 @@ impl Resolver {
             }
         }
         let salvaged = |(range, bytes): SpanPart| match bytes {
-            Some(bytes) => Salvaged::Read(Chunk::Bytes(bytes, None)),
+            Some(bytes) => Salvaged::Read(ContentChunk::Bytes(bytes, None)),
             None => Salvaged::Missing(range.len() as u64),
         };
         parts.into_iter().map(salvaged).collect()

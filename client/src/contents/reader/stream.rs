@@ -15,8 +15,8 @@ use futures_util::future::BoxFuture;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::contents::extra_memory::{self, ExtraMemory};
-use crate::contents::reader::Open;
-use crate::contents::resolver::Chunk;
+use crate::contents::reader::ReaderState;
+use crate::contents::resolver::ContentChunk;
 use crate::error::{ClientError, Result};
 use crate::types::DEFAULT_READ_AHEAD;
 
@@ -27,21 +27,21 @@ const SEGMENT_BYTES: u64 = 8 << 20;
 const WIDENS_AFTER: Duration = Duration::from_millis(20);
 
 #[derive(Debug)]
-struct Segment {
+struct StreamSegment {
     start: u64,
     length: u64,
-    read: AbortOnDropHandle<Result<Vec<Chunk>>>,
+    read: AbortOnDropHandle<Result<Vec<ContentChunk>>>,
     _memory: Option<ExtraMemory>,
 }
 
 /// Reads a file in order, ahead of its consumer.
 #[derive(Debug)]
 pub struct FileStream {
-    open: Arc<Open>,
+    open: Arc<ReaderState>,
     /// The offset up to which bytes are in flight, ready, or already returned.
     scheduled: u64,
     end: u64,
-    in_flight: VecDeque<Segment>,
+    in_flight: VecDeque<StreamSegment>,
     ready: VecDeque<Bytes>,
     /// Number of bytes to fetch ahead. If the window starts small, it grows as data is read.
     window: u64,
@@ -55,7 +55,7 @@ pub struct FileStream {
 
 impl FileStream {
     /// Creates a stream from `offset`, which must be inside the file or at its end.
-    pub(crate) fn new(open: Arc<Open>, offset: u64) -> FileStream {
+    pub(crate) fn new(open: Arc<ReaderState>, offset: u64) -> FileStream {
         let shared = &open.resolver.reading.client.shared;
         let window = shared.options.read_ahead.max(1);
         FileStream {
@@ -74,7 +74,7 @@ impl FileStream {
 
     /// Like [`FileStream::new`], for a reader that may stop at any point. The window starts at `window`
     /// bytes, and the CRC of the whole file is not checked.
-    pub(crate) fn carefully(open: Arc<Open>, offset: u64, window: u64) -> FileStream {
+    pub(crate) fn with_initial_window(open: Arc<ReaderState>, offset: u64, window: u64) -> FileStream {
         let stream = FileStream::new(open, offset);
         FileStream { window: window.clamp(1, stream.window), crc: None, ..stream }
     }
@@ -120,7 +120,7 @@ impl FileStream {
     pub async fn next(&mut self) -> Result<Option<Bytes>> {
         while self.ready.is_empty() {
             match self.next_segment().await? {
-                Some(chunks) => self.ready = chunks.into_iter().map(Chunk::into_bytes).collect(),
+                Some(chunks) => self.ready = chunks.into_iter().map(ContentChunk::into_bytes).collect(),
                 None => return Ok(None),
             }
         }
@@ -128,7 +128,7 @@ impl FileStream {
     }
 
     /// Returns all chunks of the next segment.
-    pub(crate) fn next_segment(&mut self) -> BoxFuture<'_, Result<Option<Vec<Chunk>>>> {
+    pub(crate) fn next_segment(&mut self) -> BoxFuture<'_, Result<Option<Vec<ContentChunk>>>> {
         Box::pin(async move {
             if let Some(error) = &self.failed {
                 return Err(error.clone());
@@ -142,7 +142,7 @@ impl FileStream {
         })
     }
 
-    async fn advance(&mut self) -> Result<Option<Vec<Chunk>>> {
+    async fn advance(&mut self) -> Result<Option<Vec<ContentChunk>>> {
         self.schedule().await?;
         let Some(mut segment) = self.in_flight.pop_front() else {
             return match self.crc.take() {
@@ -165,7 +165,7 @@ impl FileStream {
             Err(error @ ClientError::DataLost { .. }) if self.reads_up_to_damage => {
                 let prefix =
                     self.open.resolver.read_prefix(segment.start..segment.start + segment.length).await?;
-                if prefix.iter().map(Chunk::length).sum::<u64>() < segment.length {
+                if prefix.iter().map(ContentChunk::length).sum::<u64>() < segment.length {
                     self.failed = Some(error);
                     self.in_flight.clear();
                     return Ok(Some(prefix));
@@ -178,7 +178,7 @@ impl FileStream {
         // Start more fetches before the consumer processes these chunks.
         self.schedule().await?;
         if let Some(crc) = &mut self.crc {
-            *crc = chunks.iter().map(Chunk::sum).fold(*crc, Crc::then);
+            *crc = chunks.iter().map(ContentChunk::sum).fold(*crc, Crc::then);
         }
         Ok(Some(chunks))
     }
@@ -186,12 +186,13 @@ impl FileStream {
     /// Returns the size to which the window may grow while the consumer waits. The window does not grow if
     /// the caller chose less than the default read-ahead.
     fn wide_window(&self) -> u64 {
-        let width = self.open.resolver.reading.client.shared.map_at_hand().width;
+        let width = self.open.resolver.reading.client.shared.cached_map().width;
         if self.window_max < DEFAULT_READ_AHEAD { 0 } else { width.ahead_bytes() }
     }
 
     async fn schedule(&mut self) -> Result<()> {
-        let ahead = |segments: &VecDeque<Segment>| segments.iter().map(|segment| segment.length).sum::<u64>();
+        let ahead =
+            |segments: &VecDeque<StreamSegment>| segments.iter().map(|segment| segment.length).sum::<u64>();
         while self.scheduled < self.end && ahead(&self.in_flight) < self.window {
             self.open.hold();
             let length = self.segment_bytes().await?;
@@ -205,7 +206,7 @@ impl FileStream {
             let open = self.open.clone();
             let read = async move { open.resolver.read(range).await };
             let read = AbortOnDropHandle::new(tokio::spawn(read));
-            self.in_flight.push_back(Segment { start: self.scheduled, length, read, _memory: memory });
+            self.in_flight.push_back(StreamSegment { start: self.scheduled, length, read, _memory: memory });
             self.scheduled = end;
         }
         Ok(())

@@ -6,15 +6,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use eggs_client_core::fetch_queue::{LONG_FETCH_BYTES, Source, passed_over};
-use eggs_client_core::pace::Transfer;
+use eggs_client_core::pace::TransferProgress;
 use eggs_client_core::read::{Fetch, Standing};
 use eggs_client_core::silence::LOOK_EVERY;
 use eggs_client_core::span::{Body, StoredSpan};
 use eggs_proto::BlockServiceId;
 use eggs_proto::limits::CLASS_HDD;
 
-use super::{SpanReader, Wanted};
-use crate::connection::shared::Shared;
+use super::{SpanReadTarget, SpanReader};
+use crate::connection::shared::ClientShared;
 use crate::contents::fetching::Fetching;
 
 impl SpanReader {
@@ -23,11 +23,11 @@ impl SpanReader {
     pub(super) fn crowded(
         &self,
         span: &StoredSpan,
-        wanted: &Wanted,
+        wanted: &SpanReadTarget,
         standing: impl Fn(BlockServiceId) -> Standing,
     ) -> Vec<BlockServiceId> {
         let shared = &self.client.shared;
-        let (Body::Blocks { layout, blocks }, Wanted::Bytes(range)) = (&span.body, wanted) else {
+        let (Body::Blocks { layout, blocks }, SpanReadTarget::Bytes(range)) = (&span.body, wanted) else {
             return Vec::new();
         };
         let bytes = (range.len() / layout.data()) as u64;
@@ -37,7 +37,7 @@ impl SpanReader {
         if !is_long || !shared.options.hedge || span.storage_class == CLASS_HDD {
             return Vec::new();
         }
-        let map = shared.map_at_hand();
+        let map = shared.cached_map();
         let good = blocks.iter().enumerate().filter(|(_, block)| standing(block.service) == Standing::Good);
         let mut sources = good
             .filter_map(|(index, block)| {
@@ -57,8 +57,8 @@ impl SpanReader {
 }
 
 /// Watches the fetches of one read.
-pub(super) struct Watch<'a> {
-    shared: &'a Arc<Shared>,
+pub(super) struct FetchMonitor<'a> {
+    shared: &'a Arc<ClientShared>,
     all: Vec<Arc<Fetching>>,
     late: Vec<u32>,
     /// The most recent late fetch, if it would only waste its link's bandwidth once other blocks are
@@ -67,21 +67,21 @@ pub(super) struct Watch<'a> {
     paused: Vec<Arc<Fetching>>,
 }
 
-enum Verdict {
+enum FetchStatus {
     Stalled,
     Behind,
-    LookAgainIn(Duration),
+    RecheckIn(Duration),
 }
 
-impl Watch<'_> {
-    pub fn new(shared: &Arc<Shared>) -> Watch<'_> {
-        Watch { shared, all: Vec::new(), late: Vec::new(), behind: None, paused: Vec::new() }
+impl FetchMonitor<'_> {
+    pub fn new(shared: &Arc<ClientShared>) -> FetchMonitor<'_> {
+        FetchMonitor { shared, all: Vec::new(), late: Vec::new(), behind: None, paused: Vec::new() }
     }
 
     pub fn add(&mut self, fetch: Fetch) -> Arc<Fetching> {
         // Pause the late fetch, unless the new fetch goes to a disk that is down. Such a fetch is a last
         // resort, and replaces nothing.
-        if let Some(behind) = self.behind.take_if(|_| self.shared.map_at_hand().readable(fetch.service)) {
+        if let Some(behind) = self.behind.take_if(|_| self.shared.cached_map().readable(fetch.service)) {
             behind.is_paused.send_replace(true);
             self.paused.push(behind);
         }
@@ -93,14 +93,14 @@ impl Watch<'_> {
     /// Waits until another fetch is late, and returns its id. Call it again whenever a fetch has ended.
     pub async fn next_late(&mut self) -> u32 {
         /// Delay before the first check. Most reads finish sooner, and are never evaluated.
-        const FIRST_LOOK: Duration = Duration::from_millis(2);
+        const FIRST_CHECK_AFTER: Duration = Duration::from_millis(2);
         self.behind = None;
         // The read is still incomplete although every fetch has ended or is late, so resume the paused
         // fetches.
         if self.all.iter().all(|it| it.has_ended() || self.late.contains(&it.fetch.id)) {
             self.paused.drain(..).for_each(|paused| _ = paused.is_paused.send_replace(false));
         }
-        let mut pause = FIRST_LOOK;
+        let mut pause = FIRST_CHECK_AFTER;
         loop {
             tokio::time::sleep(std::mem::replace(&mut pause, LOOK_EVERY)).await;
             for fetching in self.all.iter().filter(|it| !it.has_ended()) {
@@ -109,9 +109,9 @@ impl Watch<'_> {
                     continue;
                 }
                 match self.judge(fetching) {
-                    Verdict::LookAgainIn(time) => pause = pause.min(time),
+                    FetchStatus::RecheckIn(time) => pause = pause.min(time),
                     verdict => {
-                        self.behind = matches!(verdict, Verdict::Behind).then(|| Arc::clone(fetching));
+                        self.behind = matches!(verdict, FetchStatus::Behind).then(|| Arc::clone(fetching));
                         self.late.push(id);
                         return id;
                     }
@@ -120,7 +120,7 @@ impl Watch<'_> {
         }
     }
 
-    fn judge(&self, fetching: &Fetching) -> Verdict {
+    fn judge(&self, fetching: &Fetching) -> FetchStatus {
         let Fetch { id, service, length, .. } = fetching.fetch;
         let others =
             || self.all.iter().filter(|other| other.fetch.id != id && !self.late.contains(&other.fetch.id));
@@ -129,7 +129,7 @@ impl Watch<'_> {
         let is_alone = compared.is_empty();
         let mut latencies = self.shared.latencies.lock();
         if is_alone {
-            compared.extend(latencies.others(length).map(|took| Transfer {
+            compared.extend(latencies.others(length).map(|took| TransferProgress {
                 done: own.length,
                 host_bytes: 0,
                 took,
@@ -138,11 +138,11 @@ impl Watch<'_> {
         }
         // The host delivers too little for this hedge to waste much, so it needs no budget.
         if own.is_far_behind(&compared) {
-            return Verdict::Behind;
+            return FetchStatus::Behind;
         }
         let Some(wait) = fetching.wait() else {
             let is_slow = latencies.is_slow(service, self.shared.elapsed());
-            return if is_slow { Verdict::Behind } else { Verdict::LookAgainIn(LOOK_EVERY) };
+            return if is_slow { FetchStatus::Behind } else { FetchStatus::RecheckIn(LOOK_EVERY) };
         };
         let most = self.shared.options.hedge_after_max;
         let usual = latencies.hedge_after(service, length, most);
@@ -152,19 +152,22 @@ impl Watch<'_> {
             quickest.map_or(if is_alone { usual } else { most }, |took| (2 * took).clamp(usual, most));
         let stalled = wait.stalled_for();
         if stalled < patience {
-            return Verdict::LookAgainIn(patience.saturating_sub(stalled));
+            return FetchStatus::RecheckIn(patience.saturating_sub(stalled));
         }
         if stalled >= most || latencies.pay() {
-            Verdict::Stalled
+            FetchStatus::Stalled
         } else {
-            Verdict::LookAgainIn(most.saturating_sub(stalled))
+            FetchStatus::RecheckIn(most.saturating_sub(stalled))
         }
     }
 }
 
 /// Returns one transfer per other host, for comparison. The client's own host may have half of the blocks and
 /// reveals nothing about the network, so each host counts only once.
-fn one_for_each_host<'a>(own: &Fetching, others: impl Iterator<Item = &'a Arc<Fetching>>) -> Vec<Transfer> {
+fn one_for_each_host<'a>(
+    own: &Fetching,
+    others: impl Iterator<Item = &'a Arc<Fetching>>,
+) -> Vec<TransferProgress> {
     let host = |fetching: &Fetching| fetching.peer().map(|peer| Arc::clone(&peer.address));
     let mut hosts = others.map(|other| (host(other), other.transfer())).collect::<BTreeMap<_, _>>();
     if hosts.len() > 1 {

@@ -9,7 +9,7 @@ use eggs_proto::BlockServiceId;
 use futures_util::future::try_join_all;
 use tokio::time::{sleep, timeout};
 
-use super::{SpanReader, Wanted};
+use super::{SpanReadTarget, SpanReader};
 
 /// Timeout for substitute fetches, as a multiple of one fetch's usual time, and at least
 /// [`SUBSTITUTES_WAIT_MIN`]. All substitutes must arrive, and the fallback of reading whole cells costs many
@@ -29,16 +29,16 @@ impl SpanReader {
     pub(super) async fn read_parts(
         &self,
         span: &StoredSpan,
-        wanted: &Wanted,
+        wanted: &SpanReadTarget,
     ) -> Result<Vec<Bytes>, NeedsCells> {
         let shared = &self.client.shared;
-        let (Wanted::Bytes(range), None) = (wanted, &self.listener) else {
+        let (SpanReadTarget::Bytes(range), None) = (wanted, &self.listener) else {
             return Err(NeedsCells::default());
         };
         let parts = CellPart::plan(span, range.clone(), shared.standing(), shared.turn());
         let mut read = Vec::new();
         for part in parts.ok_or_else(NeedsCells::default)? {
-            let _turn = shared.read_limit.turn().await;
+            let _turn = shared.read_limit.acquire().await;
             read.push(self.read_part(span, &part).await?);
         }
         Ok(read)

@@ -17,7 +17,7 @@ use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::*;
-use crate::connection::shared::Shared;
+use crate::connection::shared::ClientShared;
 use crate::types::Options;
 
 const SLOW: Duration = Duration::from_millis(100);
@@ -162,7 +162,7 @@ impl World {
             hedge_after_max: NEVER,
             ..Options::new(self.address.clone())
         };
-        let shared = Arc::new(Shared::new(options, ClusterId([1; 16]), None, None));
+        let shared = Arc::new(ClientShared::new(options, ClusterId([1; 16]), None, None));
         let service = |id| pb::BlockServiceInfo { id, address: self.address.clone(), ..Default::default() };
         let block_services = (1..=6).map(service).collect();
         shared.learn(&pb::ClusterMapReply { block_services, ..Default::default() });
@@ -175,7 +175,7 @@ impl World {
         let at = stripe * layout.stripe_size() + layout.cell_size();
         let listener = Arc::new(Listener::new());
         let reading = SpanReader { listener: Some(listener.clone()), ..reading.clone() };
-        let read = reading.read(&self.span, Wanted::Bytes(at as u32..at as u32 + 4096));
+        let read = reading.read(&self.span, SpanReadTarget::Bytes(at as u32..at as u32 + 4096));
         let read = tokio::time::timeout(Duration::from_secs(60), read).await.expect("the read hangs");
         assert_eq!(read.unwrap().unwrap().concat(), self.plain[at..at + 4096]);
         listener.fetches.lock().iter().map(|fetch| fetch.service.0).collect()
@@ -187,7 +187,7 @@ impl World {
         let Body::Blocks { layout, .. } = &self.span.body else { panic!() };
         let at = stripe * layout.stripe_size() + layout.cell_size();
         let before = reading.client.metrics().block_bytes_read;
-        let read = reading.read(&self.span, Wanted::Bytes(at as u32..at as u32 + 4096)).await;
+        let read = reading.read(&self.span, SpanReadTarget::Bytes(at as u32..at as u32 + 4096)).await;
         assert_eq!(read.unwrap().unwrap().concat(), self.plain[at..at + 4096]);
         reading.client.metrics().block_bytes_read - before
     }
@@ -195,7 +195,7 @@ impl World {
 
 /// Checks CL-34.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_small_read_fetches_its_size_or_five_times_that_around_a_silent_disk() {
+async fn small_read_fetches_its_size_or_5x_with_unresponsive_disk() {
     let world = World::start(|_| Some(Duration::ZERO)).await;
     assert_eq!(world.read_part(&world.reading(false), 0).await, 4096);
 
@@ -210,7 +210,7 @@ async fn a_small_read_fetches_its_size_or_five_times_that_around_a_silent_disk()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_late_part_is_still_awaited_if_its_substitutes_fail() {
+async fn slow_partial_fetch_is_awaited_if_hedges_fail() {
     let world = World::start(|n| (n != 1).then_some(if n == 2 { SLOW } else { NEVER })).await;
     let mut fetched = Vec::new();
     for stripe in 0..5 {
@@ -221,7 +221,7 @@ async fn a_late_part_is_still_awaited_if_its_substitutes_fail() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_late_disk_that_still_answers_first_is_not_avoided() {
+async fn slow_disk_that_answers_first_is_not_avoided() {
     let world = World::start(|n| Some(if n == 2 { SLOW } else { NEVER })).await;
     let reading = world.reading(true);
     for stripe in 0..3 {
@@ -240,7 +240,7 @@ async fn without_hedges_a_read_waits_for_a_slow_disk() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn silent_disks_are_read_around_and_then_not_asked() {
+async fn unresponsive_disks_are_hedged_and_then_avoided() {
     // The hedge budget lasts for this many reads, even if every fetch is slow.
     const READS: usize = 10;
     for silent in [&[2][..], &[1, 2]] {
@@ -258,14 +258,14 @@ async fn silent_disks_are_read_around_and_then_not_asked() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn whole_blocks_are_computed_from_the_others_and_the_reader_is_told() {
+async fn missing_blocks_are_reconstructed_and_reported_to_listener() {
     let world = World::start(|n| (n != 2 && n != 6).then_some(Duration::ZERO)).await;
     let mut reading = world.reading(true);
     let listener = Arc::new(Listener::new());
     reading.listener = Some(listener.clone());
     let Body::Blocks { layout, blocks } = &world.span.body else { panic!() };
     for (index, right) in blocks.iter().enumerate() {
-        let wanted = Wanted::Block(index, 0..layout.stripes());
+        let wanted = SpanReadTarget::Block(index, 0..layout.stripes());
         let block = reading.read(&world.span, wanted).await.unwrap().unwrap().concat();
         assert_eq!(crc32fast::hash(&block), right.crc, "block {index}");
     }

@@ -16,10 +16,10 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 
 use super::FileWriter;
-use crate::contents::eden::Prepared;
+use crate::contents::eden::PreparedSpan;
 use crate::contents::reader::FileReader;
 use crate::contents::reader::known::WrittenVersion;
-use crate::contents::resolver::{BATCH_BYTES, Chunk, Ranges, Resolver};
+use crate::contents::resolver::{BATCH_BYTES, ContentChunk, Ranges, Resolver};
 use crate::contents::span_reader::SpanReader;
 use crate::error::{ClientError, Result, if_found};
 use crate::types::Published;
@@ -162,7 +162,7 @@ impl FileWriter {
             self.failed = true;
             self.admit(self.written() + length).await?;
             for offset in (0..length).step_by(self.span_max()) {
-                let span = Prepared::zeros((length - offset).min(self.span_max() as u64) as usize)?;
+                let span = PreparedSpan::zeros((length - offset).min(self.span_max() as u64) as usize)?;
                 self.eden.push(span, &mut self.spare).await?;
             }
             self.failed = false;
@@ -372,8 +372,8 @@ impl FileWriter {
     async fn copy_some(&mut self, resolver: &Resolver, ranges: &mut Ranges) -> Result<()> {
         for chunk in resolver.read_some(ranges, BATCH_BYTES).await? {
             match chunk {
-                Chunk::Bytes(bytes, _) => self.write(&bytes).await?,
-                Chunk::Hole(length) => self.write_zeros(length).await?,
+                ContentChunk::Bytes(bytes, _) => self.write(&bytes).await?,
+                ContentChunk::Hole(length) => self.write_zeros(length).await?,
             }
         }
         Ok(())

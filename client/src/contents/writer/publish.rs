@@ -32,7 +32,7 @@ impl Client {
         if !map.has_level_past {
             self.shared.renew_within(map.fetched, MAP_TIMEOUT).await;
         }
-        self.shared.map_at_hand().has_level_past
+        self.shared.cached_map().has_level_past
     }
 }
 
@@ -310,8 +310,11 @@ impl FileWriter {
         };
         self.may_be_put = false;
         let published = published?;
-        let given =
-            self.directory.client.give_afterwards(published.inode, self.eden.more.afterwards.clone()).await;
+        let given = self
+            .directory
+            .client
+            .set_deferred_attributes(published.inode, self.eden.more.afterwards.clone())
+            .await;
         given.map(|()| published).map_err(|error| error.on(&self.what))
     }
 

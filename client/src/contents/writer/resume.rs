@@ -7,10 +7,10 @@ use bytes::BytesMut;
 use futures_util::future::BoxFuture;
 
 use super::FileWriter;
-use crate::contents::eden::{InProgress, Prepared, Spare, changed};
+use crate::contents::eden::{InProgress, PreparedSpan, SpareBuffers, changed};
 use crate::contents::local_file::{blocking, read_span};
 use crate::contents::reader::stream::FileStream;
-use crate::contents::resolver::Chunk;
+use crate::contents::resolver::ContentChunk;
 use crate::error::{ClientError, Result};
 use crate::types::{CreateOptions, Unfinished};
 use crate::{Client, Directory, FileReader};
@@ -71,8 +71,8 @@ impl FileWriter {
         while let Some(chunks) = stream.next_segment().await.inspect_err(|_| self.failed = true)? {
             for chunk in chunks {
                 match chunk {
-                    Chunk::Hole(length) => hole += length,
-                    Chunk::Bytes(bytes, _) => {
+                    ContentChunk::Hole(length) => hole += length,
+                    ContentChunk::Bytes(bytes, _) => {
                         self.write_zeros(std::mem::take(&mut hole)).await?;
                         self.write(&bytes).await?;
                     }
@@ -89,7 +89,8 @@ impl FileWriter {
             return Err(changed(&self.what));
         }
         let storage = in_progress.storage;
-        let prepared = blocking(move || Prepared::blocks(span, storage, &mut Spare::default())).await??;
+        let prepared =
+            blocking(move || PreparedSpan::blocks(span, storage, &mut SpareBuffers::default())).await??;
         self.eden.write_again(prepared, in_progress)
     }
 }

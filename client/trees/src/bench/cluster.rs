@@ -2,18 +2,18 @@
 
 use eggs_client::{Directory, Replace};
 
-use super::contents::{Contents, compare};
-use super::{BenchStep, Work};
+use super::contents::{BenchContents, compare};
+use super::{BenchOperation, BenchStep};
 use crate::{About, ClusterPath, PurgeOnly, PurgeOptions, RemoveOptions, Result, Trees};
 
 /// Runs one benchmark operation in `directory`, whose path is `path`.
 pub(super) async fn run(
     directory: &Directory,
     path: &ClusterPath,
-    work: &Work,
-    contents: &mut Contents,
+    work: &BenchOperation,
+    contents: &mut BenchContents,
 ) -> Result {
-    work.goes_on()?;
+    work.check_not_stopped()?;
     let name = work.name();
     let path = &path.join(name.as_bytes());
     match work.step {

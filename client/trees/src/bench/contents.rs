@@ -11,13 +11,13 @@ const PAGE_BYTES: usize = 4096;
 
 /// One chunk of random bytes.
 #[derive(Clone)]
-pub(super) struct Contents(Vec<u8>);
+pub(super) struct BenchContents(Vec<u8>);
 
-impl Contents {
-    pub(super) fn new() -> Contents {
+impl BenchContents {
+    pub(super) fn new() -> BenchContents {
         let mut chunk = vec![0; CHUNK_BYTES];
         blake3::Hasher::new().finalize_xof().fill(&mut chunk);
-        Contents(chunk)
+        BenchContents(chunk)
     }
 
     /// Returns a chunk of a file. Each page begins with its offset and the number of the file.

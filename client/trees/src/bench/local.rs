@@ -6,12 +6,12 @@ use std::path::Path;
 
 use rustix::fs::{Advice, fadvise};
 
-use super::contents::{Contents, compare};
-use super::{BenchStep, Work};
+use super::contents::{BenchContents, compare};
+use super::{BenchOperation, BenchStep};
 use crate::{About, Result};
 
-pub(super) fn run(directory: &Path, work: &Work, contents: &mut Contents) -> Result {
-    work.goes_on()?;
+pub(super) fn run(directory: &Path, work: &BenchOperation, contents: &mut BenchContents) -> Result {
+    work.check_not_stopped()?;
     let path = directory.join(work.name());
     match work.step {
         BenchStep::WriteLarge | BenchStep::WriteSmall => write(&path, work, contents),
@@ -22,7 +22,7 @@ pub(super) fn run(directory: &Path, work: &Work, contents: &mut Contents) -> Res
     }
 }
 
-fn write(path: &Path, work: &Work, contents: &mut Contents) -> Result {
+fn write(path: &Path, work: &BenchOperation, contents: &mut BenchContents) -> Result {
     let mut file = File::create_new(path).about(path.display())?;
     for chunk in work.chunks() {
         let (offset, length) = chunk?;
@@ -31,7 +31,7 @@ fn write(path: &Path, work: &Work, contents: &mut Contents) -> Result {
     file.sync_all().about(path.display())
 }
 
-fn read(path: &Path, work: &Work, contents: &mut Contents) -> Result {
+fn read(path: &Path, work: &BenchOperation, contents: &mut BenchContents) -> Result {
     let mut file = File::open(path).about(path.display())?;
     let mut read = Vec::new();
     // Evict the file, so that the read is not served from the page cache. An in-memory filesystem ignores the
@@ -54,10 +54,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_changed_byte_and_the_contents_of_another_file_are_found() {
+    fn read_detects_changed_byte_and_wrong_file() {
         let folder = tempfile::tempdir().unwrap();
-        let mut contents = Contents::new();
-        let work = |step, file| Work { step, file, bytes: 1_500_001, stop: Default::default() };
+        let mut contents = BenchContents::new();
+        let work = |step, file| BenchOperation { step, file, bytes: 1_500_001, stop: Default::default() };
         let mut run = |step, file| {
             run(folder.path(), &work(step, file), &mut contents).map_err(|error| error.to_string())
         };

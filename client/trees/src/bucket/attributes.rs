@@ -129,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_read_in_both_forms_and_nonsense_is_ignored() {
+    fn time_parses_both_formats_and_rejects_garbage() {
         for text in ["1700000000.5", "1700000000.5000000004", "2023-11-14T22:13:20.5Z"] {
             assert_eq!(time(text), Some(Time(1_700_000_000_500_000_000)), "{text}");
         }

@@ -10,24 +10,25 @@ use eggs_proto::acl;
 use eggs_proto::properties::{NOTED, RECORD, SOURCE_ETAG};
 use eggs_s3_core::record;
 
-use super::from_object::{Imported, Stated};
-use super::{Job, attributes};
+use super::from_object::{ImportedAttributes, ObjectAttributes};
+use super::{BucketSyncJob, attributes};
 use crate::Result;
 use crate::xattrs::{self, Xattrs};
 
 /// Whether an object specifies a mode. If it does, the note also covers the file's mode, owner and ACL.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Access {
+pub(super) enum ModePresence {
     Stated,
     Unknown,
 }
 
 /// Builds the note that links an imported file to its object. S3 keeps the ETag when only metadata changes,
 /// so the note also has the object's modification time.
-fn note(listed: &Listed, attributes: NewAttributes, mut xattrs: Xattrs, access: Access) -> String {
+fn note(listed: &Listed, attributes: NewAttributes, mut xattrs: Xattrs, access: ModePresence) -> String {
     let NewAttributes { mode, uid, gid, mtime } = attributes;
-    xattrs.retain(|(name, _)| access == Access::Stated || !acl::is_acl(name));
-    let access = if access == Access::Stated { format!("{mode:o}:{uid}:{gid}") } else { "-".to_owned() };
+    xattrs.retain(|(name, _)| access == ModePresence::Stated || !acl::is_acl(name));
+    let access =
+        if access == ModePresence::Stated { format!("{mode:o}:{uid}:{gid}") } else { "-".to_owned() };
     let modified = file_time(listed.modified).0;
     format!(
         "{} {modified} {access} {} {}",
@@ -37,8 +38,8 @@ fn note(listed: &Listed, attributes: NewAttributes, mut xattrs: Xattrs, access: 
     )
 }
 
-pub(super) fn add_note(imported: &mut Imported, listed: &Listed, stated: &Stated) {
-    let access = if stated.mode.is_some() { Access::Stated } else { Access::Unknown };
+pub(super) fn add_note(imported: &mut ImportedAttributes, listed: &Listed, stated: &ObjectAttributes) {
+    let access = if stated.mode.is_some() { ModePresence::Stated } else { ModePresence::Unknown };
     // Use the ETag of the fetched object, because the listing may be out of date.
     let mut listed = listed.clone();
     listed.etag.clone_from(&stated.object.etag);
@@ -47,7 +48,7 @@ pub(super) fn add_note(imported: &mut Imported, listed: &Listed, stated: &Stated
 }
 
 /// Whether the file was imported from this object, and neither has changed since.
-pub(super) fn has_note(job: &Job, file: &Metadata, listed: &Listed, access: Access) -> bool {
+pub(super) fn has_note(job: &BucketSyncJob, file: &Metadata, listed: &Listed, access: ModePresence) -> bool {
     let attributes =
         NewAttributes { mode: file.mode, uid: file.uid, gid: file.gid, mtime: Some(file.mtime.0) };
     let is_current = |noted: &Bytes| *noted == note(listed, attributes, attributes::xattrs_of(file), access);
@@ -60,31 +61,32 @@ pub(super) fn has_note(job: &Job, file: &Metadata, listed: &Listed, access: Acce
 /// Returns the attributes stated by the object `key` if it has the same contents as `file`. Returns `None` if
 /// it has different contents, or was deleted.
 pub(super) async fn with_same_contents(
-    job: &Job,
+    job: &BucketSyncJob,
     key: &str,
     file: &Metadata,
     listed_size: u64,
-) -> Result<Option<Stated>> {
+) -> Result<Option<ObjectAttributes>> {
     describe_if_same(job, key, file, listed_size).await.map_err(|error| job.read_failure(key, &error))
 }
 
 async fn describe_if_same(
-    job: &Job,
+    job: &BucketSyncJob,
     key: &str,
     file: &Metadata,
     listed_size: u64,
-) -> eggs_cloud::Result<Option<Stated>> {
+) -> eggs_cloud::Result<Option<ObjectAttributes>> {
     if !(file.is_file() || file.is_directory()) || file.size != listed_size {
         return Ok(None);
     }
-    let _room = job.room(0).await;
+    let _room = job.reserve_memory(0).await;
     let object = job.bucket.describe(key).await?;
-    let stated =
-        object.filter(|object| object.size == file.size).map(|object| Stated::of(object, key, file.kind));
+    let stated = object
+        .filter(|object| object.size == file.size)
+        .map(|object| ObjectAttributes::of(object, key, file.kind));
     Ok(stated.filter(|stated| file.is_directory() || has_contents(job, stated, file)))
 }
 
-fn has_contents(job: &Job, stated: &Stated, file: &Metadata) -> bool {
+fn has_contents(job: &BucketSyncJob, stated: &ObjectAttributes, file: &Metadata) -> bool {
     if let Some(crc) = stated.crc {
         return file.crc.unwrap_or_default() == crc
             && (job.options.checksum || stated.mtime == Some(file.mtime));
@@ -101,11 +103,17 @@ fn has_contents(job: &Job, stated: &Stated, file: &Metadata) -> bool {
 }
 
 /// Whether an object has the contents and the attributes of a file or directory.
-pub(super) async fn is_sent(job: &Job, key: &str, file: &Metadata, listed: &Listed) -> Result<bool> {
+pub(super) async fn is_sent(
+    job: &BucketSyncJob,
+    key: &str,
+    file: &Metadata,
+    listed: &Listed,
+) -> Result<bool> {
     let xattrs = attributes::xattrs_of(file);
     let usual_mode = attributes::usual_mode(file.kind);
     let is_usual = file.mode == usual_mode && !xattrs.iter().any(|(name, _)| acl::is_acl(name));
-    if has_note(job, file, listed, Access::Stated) || is_usual && has_note(job, file, listed, Access::Unknown)
+    if has_note(job, file, listed, ModePresence::Stated)
+        || is_usual && has_note(job, file, listed, ModePresence::Unknown)
     {
         return Ok(true);
     }

@@ -12,25 +12,25 @@ use eggs_s3_core::key;
 use eggs_s3_core::record::IMPLIED;
 use parking_lot::Mutex;
 
-use super::merge::{self, End, Item, Pair};
-use super::{Job, folder_blobs};
+use super::merge::{self, MergeItem, MergeSide, Pair};
+use super::{BucketSyncJob, folder_blobs};
 use crate::error::unless_missing;
 use crate::transfer::destination::make_or_find;
 use crate::walk::{self, Entered, Visitor};
 use crate::{About, ClusterPath, Error, Result, SyncChange, TreePath};
 
-struct Fetch {
-    job: Arc<Job>,
+struct BucketImport {
+    job: Arc<BucketSyncJob>,
     has_entries: AtomicBool,
     /// The entries to remove after everything was copied. A directory comes after its contents.
-    removals: Mutex<Vec<Removal>>,
+    removals: Mutex<Vec<ImportRemoval>>,
     /// Whether name conflicts may be deferred to a second pass. Until the removals are done, a file may have
     /// the name of a directory in the bucket, or the reverse.
     may_wait: bool,
     is_waiting: AtomicBool,
 }
 
-struct Removal {
+struct ImportRemoval {
     directory: Directory,
     name: Bytes,
     target: InodeId,
@@ -56,7 +56,7 @@ struct Node {
 
 /// Reports what the bucket has that an import does not copy. This is skipped if the run copied nothing, so
 /// that such a run requests nothing but the listing.
-pub(super) async fn report_extras(job: &Job) -> Result {
+pub(super) async fn report_extras(job: &BucketSyncJob) -> Result {
     let has_copied = job.summary.lock().copied.files > 0;
     let extras = if has_copied { job.bucket.extras().await } else { Vec::new() };
     if extras.is_empty() {
@@ -66,7 +66,7 @@ pub(super) async fn report_extras(job: &Job) -> Result {
     job.run.report(crate::Event::Skipped(&Error::refused(job.bucket.address(), why)))
 }
 
-pub(super) async fn run(job: &Arc<Job>, destination: &ClusterPath) -> Result {
+pub(super) async fn run(job: &Arc<BucketSyncJob>, destination: &ClusterPath) -> Result {
     let client = job.run.client();
     let address = job.bucket.address();
     if !job.options.at.is_unset() {
@@ -88,7 +88,7 @@ pub(super) async fn run(job: &Arc<Job>, destination: &ClusterPath) -> Result {
     job.summary.lock().has_started = true;
     for may_wait in [job.options.delete, false] {
         let (has_entries, is_waiting) = Default::default();
-        let fetch = Arc::new(Fetch {
+        let fetch = Arc::new(BucketImport {
             job: job.clone(),
             has_entries,
             removals: Mutex::default(),
@@ -113,7 +113,9 @@ pub(super) async fn run(job: &Arc<Job>, destination: &ClusterPath) -> Result {
         let (directories, files): (Vec<_>, Vec<_>) =
             removals.into_iter().partition(|removal| removal.target.is_directory());
         job.run.each(files, |removal| fetch.remove_file(removal)).await?;
-        for Removal { directory, name, key, .. } in directories.into_iter().filter(|_| !job.options.dry_run) {
+        for ImportRemoval { directory, name, key, .. } in
+            directories.into_iter().filter(|_| !job.options.dry_run)
+        {
             // Excluded entries are kept, so their directory may not be empty and is then kept too.
             let removed = directory.rmdir(name).await.map(drop).or_else(|error| {
                 if error.refusal() == Some(Refusal::NotEmpty) { Ok(()) } else { Err(error) }
@@ -128,12 +130,12 @@ pub(super) async fn run(job: &Arc<Job>, destination: &ClusterPath) -> Result {
     Ok(())
 }
 
-impl Visitor for Fetch {
+impl Visitor for BucketImport {
     type Node = Node;
 
     async fn enter(&self, node: &mut Node, entered: &mut Entered<Node>) -> Result {
         let job = &*self.job;
-        let mut objects = End::in_bucket(node.is_in_bucket.then_some(&node.key));
+        let mut objects = MergeSide::in_bucket(node.is_in_bucket.then_some(&node.key));
         let marker = match objects.marker(job).await? {
             Some(_) => Some(node.key.clone()),
             None => node.has_folder_blob.then(|| node.key.trim_end_matches('/').to_owned()),
@@ -167,7 +169,7 @@ impl Visitor for Fetch {
             }
         }
         let inode = node.directory.as_ref().filter(|_| node.exists).map(Directory::inode);
-        let mut files = End::in_cluster(&job.run.client().at(Time::ZERO), inode, &node.path);
+        let mut files = MergeSide::in_cluster(&job.run.client().at(Time::ZERO), inode, &node.path);
         while let mut pairs = merge::next_pairs(job, &mut objects, &mut files).await?
             && !pairs.is_empty()
         {
@@ -211,7 +213,7 @@ impl Visitor for Fetch {
         if let (false, Some((directory, name)), Some(target)) =
             (node.is_in_bucket, node.above.clone(), &node.directory)
         {
-            self.removals.lock().push(Removal {
+            self.removals.lock().push(ImportRemoval {
                 directory,
                 name,
                 target: target.inode(),
@@ -223,7 +225,7 @@ impl Visitor for Fetch {
     }
 }
 
-impl Fetch {
+impl BucketImport {
     fn check(&self, name: &[u8], key: &str) -> Result {
         let is_valid = names::validate(name).is_ok()
             && self.job.bucket.address().is_valid_path(key.strip_suffix('/').unwrap_or(key));
@@ -252,7 +254,13 @@ impl Fetch {
         }
     }
 
-    async fn file(&self, node: &Node, (name, object, file): Pair, objects: &End, files: &End) -> Result {
+    async fn file(
+        &self,
+        node: &Node,
+        (name, object, file): Pair,
+        objects: &MergeSide,
+        files: &MergeSide,
+    ) -> Result {
         let job = &self.job;
         let key = format!("{}{}", node.key, String::from_utf8_lossy(&name));
         self.has_entries.fetch_or(object.is_some(), Relaxed);
@@ -263,12 +271,12 @@ impl Fetch {
             |is_beside: bool| key::beside(&name).filter(|_| is_beside).unwrap_or_else(|| name.clone());
         let was_beside = files.beside.contains(&name);
         let old_name = stored_name(was_beside);
-        let Some(Item::Object(listed)) = object else {
-            if let (true, Some(Item::File(target, _)), Some(directory)) =
+        let Some(MergeItem::Object(listed)) = object else {
+            if let (true, Some(MergeItem::File(target, _)), Some(directory)) =
                 (job.options.delete, file, node.directory.clone())
             {
                 let has_folder_blob = objects.folder_blobs.contains(&name);
-                self.removals.lock().push(Removal {
+                self.removals.lock().push(ImportRemoval {
                     directory,
                     name: old_name,
                     target,
@@ -284,7 +292,7 @@ impl Fetch {
             objects.directories.contains_key(&name) || was_beside && files.directories.contains_key(&name),
         );
         let path = node.path.join(&name);
-        if let (Some(Item::File(_, file)), Some(directory)) = (&file, &node.directory) {
+        if let (Some(MergeItem::File(_, file)), Some(directory)) = (&file, &node.directory) {
             if name != old_name && !job.options.dry_run {
                 directory.rename_to(&old_name, directory, &name, Replace::Refuse).await.about(&path)?;
             }
@@ -312,8 +320,8 @@ impl Fetch {
 
     /// Removes a file that the bucket listing lacks. A listing may lag, so this first checks that the object
     /// really does not exist.
-    async fn remove_file(&self, removal: Removal) -> Result {
-        let Removal { directory, name, target, key, has_folder_blob } = removal;
+    async fn remove_file(&self, removal: ImportRemoval) -> Result {
+        let ImportRemoval { directory, name, target, key, has_folder_blob } = removal;
         let job = &self.job;
         if !has_folder_blob
             && job.bucket.address().is_valid_path(&key)

@@ -4,14 +4,14 @@ use eggs_cloud::{Listed, Object, Provider};
 use eggs_proto::{InodeId, InodeType};
 use futures_util::future::try_join_all;
 
-use super::Job;
+use super::BucketSyncJob;
 use super::attributes::FOLDER;
-use super::from_object::Stated;
-use super::merge::{End, Item, Pair};
+use super::from_object::ObjectAttributes;
+use super::merge::{MergeItem, MergeSide, Pair};
 use crate::Result;
 
 /// Returns whether an object's metadata marks it as a directory.
-pub(super) async fn is_marked(job: &Job, key: &str, listed: &Listed) -> Result<bool> {
+pub(super) async fn is_marked(job: &BucketSyncJob, key: &str, listed: &Listed) -> Result<bool> {
     if listed.size > 0 || job.bucket.address().provider() != Provider::Azure {
         return Ok(false);
     }
@@ -22,7 +22,12 @@ pub(super) async fn is_marked(job: &Job, key: &str, listed: &Listed) -> Result<b
 
 /// Removes directory marker objects from the pairs of an import, and adds them to the directories of
 /// `objects`.
-pub(super) async fn take(job: &Job, directory: &str, objects: &mut End, pairs: &mut [Pair]) -> Result {
+pub(super) async fn take(
+    job: &BucketSyncJob,
+    directory: &str,
+    objects: &mut MergeSide,
+    pairs: &mut [Pair],
+) -> Result {
     let found = try_join_all(pairs.iter().map(|pair| is_folder(job, directory, objects, pair))).await?;
     for ((name, object, _), is_folder) in pairs.iter_mut().zip(found) {
         if is_folder {
@@ -34,13 +39,18 @@ pub(super) async fn take(job: &Job, directory: &str, objects: &mut End, pairs: &
     Ok(())
 }
 
-async fn is_folder(job: &Job, directory: &str, objects: &End, (name, object, file): &Pair) -> Result<bool> {
-    let Some(Item::Object(listed)) = object else { return Ok(false) };
+async fn is_folder(
+    job: &BucketSyncJob,
+    directory: &str,
+    objects: &MergeSide,
+    (name, object, file): &Pair,
+) -> Result<bool> {
+    let Some(MergeItem::Object(listed)) = object else { return Ok(false) };
     let key = format!("{directory}{}", listed.name);
     let is_folder = if listed.size == 0 && objects.directories.contains_key(name) {
         // An empty object beside a directory is a marker unless it has a CRC, because EggsFS stores such an
         // empty file like any other file.
-        let is_file = |object| Stated::of(object, &key, InodeType::File).crc.is_some();
+        let is_file = |object| ObjectAttributes::of(object, &key, InodeType::File).crc.is_some();
         head(job, &key).await.map(|found| !found.is_some_and(is_file))
     } else if file.is_none() {
         is_marked(job, &key, listed).await
@@ -52,7 +62,7 @@ async fn is_folder(job: &Job, directory: &str, objects: &End, (name, object, fil
     is_folder.or_else(|error| if error.is_final() { Err(error) } else { Ok(false) })
 }
 
-async fn head(job: &Job, key: &str) -> Result<Option<Object>> {
-    let _room = job.room(0).await;
+async fn head(job: &BucketSyncJob, key: &str) -> Result<Option<Object>> {
+    let _room = job.reserve_memory(0).await;
     job.bucket.head(key).await.map_err(|error| job.read_failure(key, &error))
 }

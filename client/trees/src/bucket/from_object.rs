@@ -4,13 +4,13 @@ use bytes::Bytes;
 use data_encoding::BASE64;
 use eggs_client::{Metadata, NewAttributes, file_time};
 use eggs_cloud::{ErrorKind, Object};
-use eggs_proto::acl::{self, Acl};
+use eggs_proto::acl::{self, PosixAcl};
 use eggs_proto::limits::XATTR_BYTES_MAX;
 use eggs_proto::properties::{self, SOURCE_ETAG, TAGS, USER};
 use eggs_proto::{InodeType, Time};
 use eggs_s3_core::record::{self, Algorithm, Record, Sum, Tags};
 
-use super::Job;
+use super::BucketSyncJob;
 use super::attributes::{self, CONTENT_TYPE, DIRECTORY_TYPE, EXPORT, EXTRA, Extra, FIELDS, FOLDER};
 use crate::xattrs::{self, Xattrs};
 use crate::{NotKept, Result};
@@ -20,7 +20,7 @@ const XATTR_NAME_BYTES_MAX: usize = 255;
 const UNKNOWN_TYPES: [&str; 3] = ["application/octet-stream", "binary/octet-stream", "blob"];
 
 /// The attributes that an object states for its file or directory.
-pub(super) struct Stated {
+pub(super) struct ObjectAttributes {
     pub object: Object,
     kind: InodeType,
     /// Whether EggsFS wrote the object, and no other program has changed it since.
@@ -40,14 +40,14 @@ pub(super) struct Stated {
 }
 
 /// The attributes that a file or directory gets from its object.
-pub(super) struct Imported {
+pub(super) struct ImportedAttributes {
     pub attributes: NewAttributes,
     pub xattrs: Xattrs,
     pub lacks: NotKept,
 }
 
-impl Stated {
-    pub fn of(object: Object, key: &str, kind: InodeType) -> Stated {
+impl ObjectAttributes {
+    pub fn of(object: Object, key: &str, kind: InodeType) -> ObjectAttributes {
         let metadata = &object.metadata;
         let extra: Option<Extra> = metadata.get(EXTRA).and_then(|json| serde_json::from_str(json).ok());
         let is_ours = extra
@@ -64,7 +64,7 @@ impl Stated {
         // Use `uid` and `gid` only together with a mode. On its own, `uid` may be the user id of some
         // application.
         let id = |name| mode.and(field(name)?.parse().ok());
-        Stated {
+        ObjectAttributes {
             kind,
             is_ours,
             mode,
@@ -80,7 +80,7 @@ impl Stated {
     }
 
     /// Fetches the object's tags, if it has any.
-    pub async fn with_tags(mut self, job: &Job, key: &str) -> Result<Stated> {
+    pub async fn with_tags(mut self, job: &BucketSyncJob, key: &str) -> Result<ObjectAttributes> {
         if self.object.has_tags {
             match job.bucket.tags(key).await {
                 Ok(tags) => self.tags = Some(tags),
@@ -98,7 +98,7 @@ impl Stated {
     /// Computes the attributes for the imported file or directory. `crc` is the CRC of the contents.
     /// `existing` is a file that already has these contents, and keeps the attributes that the object does
     /// not state.
-    pub fn imported(&self, job: &Job, crc: u32, existing: Option<&Metadata>) -> Imported {
+    pub fn imported(&self, job: &BucketSyncJob, crc: u32, existing: Option<&Metadata>) -> ImportedAttributes {
         let (mut xattrs, has_all) = match existing.filter(|existing| self.may_be_copy_of(existing)) {
             Some(original) => (attributes::xattrs_of(original), true),
             None => self.xattrs(crc),
@@ -113,7 +113,7 @@ impl Stated {
             xattrs.extend(existing.into_iter().flat_map(xattrs::of).filter(|(name, _)| acl::is_acl(name)));
         }
         if let Some((name, value)) = xattrs.iter_mut().find(|(name, _)| name == acl::ACCESS) {
-            let with_mask = Acl::parse(value).map_or(mode, |acl| acl.applied_to(mode));
+            let with_mask = PosixAcl::parse(value).map_or(mode, |acl| acl.applied_to(mode));
             if self.is_ours && acl::mode_without(value, with_mask) == mode {
                 mode = with_mask;
             }
@@ -134,7 +134,7 @@ impl Stated {
             access: (attributes.mode != mode).into(),
             ..NotKept::default()
         };
-        Imported { attributes, xattrs, lacks }
+        ImportedAttributes { attributes, xattrs, lacks }
     }
 
     /// Returns whether the object may have been exported from `file`. A restore over the original must not
@@ -229,7 +229,7 @@ fn has_only_fields(metadata: &eggs_cloud::Metadata) -> bool {
 fn is_allowed(name: &Bytes, value: &Bytes) -> bool {
     let is_valid = (1..=XATTR_NAME_BYTES_MAX).contains(&name.len())
         && !name.contains(&0)
-        && (!acl::is_acl(name) || Acl::parse(value).is_some());
+        && (!acl::is_acl(name) || PosixAcl::parse(value).is_some());
     is_valid
         && xattrs::is_kept(name)
         && !attributes::is_privilege(name)

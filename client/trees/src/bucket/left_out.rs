@@ -8,7 +8,7 @@ use crate::TreePath;
 
 /// The reason why an entry has no object, or only an incomplete object.
 #[derive(Clone, Copy)]
-pub(super) enum Reason {
+pub(super) enum LeftOutReason {
     Name,
     Link,
     Attributes,
@@ -16,21 +16,21 @@ pub(super) enum Reason {
 
 /// Whether the tree has a left-out entry now, and whether it had that entry in the previous round.
 #[derive(Clone, Copy)]
-pub(super) struct Presence {
+pub(super) struct EntryPresence {
     pub now: bool,
     pub before: bool,
 }
 
 #[derive(Default)]
-pub(super) struct Tally {
+pub(super) struct LeftOutTally {
     counted: Mutex<pb::LeftOut>,
     continues: bool,
 }
 
-impl Tally {
+impl LeftOutTally {
     /// Continues the count of the previous round. Starts from zero if there is no such count, or if new paths
     /// must be found for it.
-    pub fn after(before: Option<pb::LeftOut>) -> Tally {
+    pub fn after(before: Option<pb::LeftOut>) -> LeftOutTally {
         let before = before.filter(|before| {
             !before
                 .names
@@ -39,7 +39,7 @@ impl Tally {
                 .chain(&before.attributes)
                 .any(pb::CountedPaths::lacks_paths)
         });
-        Tally { continues: before.is_some(), counted: before.unwrap_or_default().into() }
+        LeftOutTally { continues: before.is_some(), counted: before.unwrap_or_default().into() }
     }
 
     /// Whether the round must also list the directories that have not changed.
@@ -47,11 +47,11 @@ impl Tally {
         !self.continues
     }
 
-    pub fn note(&self, reason: Reason, directory: &TreePath, name: &[u8], presence: Presence) {
+    pub fn note(&self, reason: LeftOutReason, directory: &TreePath, name: &[u8], presence: EntryPresence) {
         self.note_path(reason, || directory.join(name), presence);
     }
 
-    pub fn note_path(&self, reason: Reason, path: impl FnOnce() -> TreePath, presence: Presence) {
+    pub fn note_path(&self, reason: LeftOutReason, path: impl FnOnce() -> TreePath, presence: EntryPresence) {
         let is_counted = presence.before && self.continues;
         if presence.now == is_counted {
             return;
@@ -59,9 +59,9 @@ impl Tally {
         let path = path().to_string();
         let mut counted = self.counted.lock();
         let paths = match reason {
-            Reason::Name => counted.names.get_or_insert_default(),
-            Reason::Attributes => counted.attributes.get_or_insert_default(),
-            Reason::Link => counted.links.get_or_insert_default(),
+            LeftOutReason::Name => counted.names.get_or_insert_default(),
+            LeftOutReason::Attributes => counted.attributes.get_or_insert_default(),
+            LeftOutReason::Link => counted.links.get_or_insert_default(),
         };
         if presence.now {
             paths.insert(path.as_bytes());

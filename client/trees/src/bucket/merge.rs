@@ -13,23 +13,23 @@ use eggs_proto::InodeId;
 use eggs_proto::names::EXPORT_OWNER;
 use eggs_s3_core::key;
 
-use super::Job;
+use super::BucketSyncJob;
 use crate::{Error, Result, TreePath, walk};
 
 /// Maximum number of names that are processed together.
 const PAIRS_MAX: usize = 1024;
 
 /// A listed entry that is not a directory.
-pub(super) enum Item {
+pub(super) enum MergeItem {
     Object(Listed),
     /// An entry in the cluster: its target inode, and the metadata of the file that it leads to.
     File(InodeId, Box<Metadata>),
 }
 
 /// A name, and what the source and the destination have under it.
-pub(super) type Pair = (Bytes, Option<Item>, Option<Item>);
+pub(super) type Pair = (Bytes, Option<MergeItem>, Option<MergeItem>);
 
-enum Pages {
+enum PageSource {
     Ended,
     /// The key of the directory, and the token of the next page.
     Bucket(String, Option<String>),
@@ -37,10 +37,10 @@ enum Pages {
 }
 
 /// One side of a directory that is being synchronized: its listing in the source or in the destination.
-pub(super) struct End {
-    pages: Pages,
-    items: VecDeque<(Bytes, Item)>,
-    deferred: BTreeMap<Bytes, Item>,
+pub(super) struct MergeSide {
+    pages: PageSource,
+    items: VecDeque<(Bytes, MergeItem)>,
+    deferred: BTreeMap<Bytes, MergeItem>,
     last: Option<Bytes>,
     marker: Option<Listed>,
     /// The files seen so far that are stored under their [second names](key::beside), because a directory has
@@ -56,10 +56,10 @@ pub(super) struct End {
     pub is_broken: bool,
 }
 
-impl End {
-    fn of(pages: Option<Pages>) -> End {
-        End {
-            pages: pages.unwrap_or(Pages::Ended),
+impl MergeSide {
+    fn of(pages: Option<PageSource>) -> MergeSide {
+        MergeSide {
+            pages: pages.unwrap_or(PageSource::Ended),
             items: VecDeque::new(),
             deferred: BTreeMap::new(),
             last: None,
@@ -73,20 +73,20 @@ impl End {
     }
 
     /// Creates the listing of the bucket directory `key`, or an empty listing if `key` is `None`.
-    pub fn in_bucket(key: Option<&str>) -> End {
-        End::of(key.map(|key| Pages::Bucket(key.to_owned(), None)))
+    pub fn in_bucket(key: Option<&str>) -> MergeSide {
+        MergeSide::of(key.map(|key| PageSource::Bucket(key.to_owned(), None)))
     }
 
-    pub fn in_cluster(view: &View, directory: Option<InodeId>, path: &TreePath) -> End {
-        End::of(directory.map(|inode| {
-            Pages::Cluster(Box::new(view.list_inode(inode, walk::with_attributes())), path.clone())
+    pub fn in_cluster(view: &View, directory: Option<InodeId>, path: &TreePath) -> MergeSide {
+        MergeSide::of(directory.map(|inode| {
+            PageSource::Cluster(Box::new(view.list_inode(inode, walk::with_attributes())), path.clone())
         }))
     }
 
     /// Limits the listing of a cluster directory to `names`.
-    pub fn only(mut self, names: Option<SomeNames>) -> End {
+    pub fn only(mut self, names: Option<SomeNames>) -> MergeSide {
         self.pages = match self.pages {
-            Pages::Cluster(listing, path) => Pages::Cluster(Box::new(listing.only(names)), path),
+            PageSource::Cluster(listing, path) => PageSource::Cluster(Box::new(listing.only(names)), path),
             other => other,
         };
         self
@@ -94,12 +94,12 @@ impl End {
 
     /// Takes the directory's marker, the empty object whose key is the directory's key. The marker is listed
     /// first.
-    pub async fn marker(&mut self, job: &Job) -> Result<Option<Listed>> {
+    pub async fn marker(&mut self, job: &BucketSyncJob) -> Result<Option<Listed>> {
         self.peek(job).await?;
         Ok(self.marker.take())
     }
 
-    async fn peek(&mut self, job: &Job) -> Result<Option<Bytes>> {
+    async fn peek(&mut self, job: &BucketSyncJob) -> Result<Option<Bytes>> {
         while self.needs_page() {
             let known = self.items.len();
             self.next_page(job).await?;
@@ -121,19 +121,19 @@ impl End {
     /// until the listing has passed `a/`, so that `directories` shows whether there is also a directory `a`.
     fn needs_page(&self) -> bool {
         match (&self.pages, self.items.front()) {
-            (Pages::Ended, _) | (Pages::Cluster(..), Some(_)) => false,
+            (PageSource::Ended, _) | (PageSource::Cluster(..), Some(_)) => false,
             (_, None) => true,
-            (Pages::Bucket(..), Some((first, _))) => {
+            (PageSource::Bucket(..), Some((first, _))) => {
                 let rest = self.last.as_ref().and_then(|last| last.strip_prefix(&first[..]));
                 rest.is_some_and(|rest| rest < &b"/"[..])
             }
         }
     }
 
-    async fn next_page(&mut self, job: &Job) -> Result {
+    async fn next_page(&mut self, job: &BucketSyncJob) -> Result {
         match &mut self.pages {
-            Pages::Ended => {}
-            Pages::Bucket(key, token) => {
+            PageSource::Ended => {}
+            PageSource::Bucket(key, token) => {
                 let page =
                     job.bucket.list(key, token.take()).await.map_err(|error| job.failure(key, &error))?;
                 let directories =
@@ -149,16 +149,16 @@ impl End {
                     {
                         return Err(Error::refused(job.name(key), "the server does not list names in order"));
                     }
-                    self.items.push_back((name, Item::Object(object)));
+                    self.items.push_back((name, MergeItem::Object(object)));
                 }
                 *token = page.next;
                 if token.is_none() {
-                    self.pages = Pages::Ended;
+                    self.pages = PageSource::Ended;
                 }
             }
-            Pages::Cluster(listing, path) => {
+            PageSource::Cluster(listing, path) => {
                 let Some(page) = job.run.next_page(listing, &*path, &mut self.is_broken).await? else {
-                    self.pages = Pages::Ended;
+                    self.pages = PageSource::Ended;
                     return Ok(());
                 };
                 for entry in page {
@@ -177,7 +177,7 @@ impl End {
                             }
                             self.beside.extend(own.clone());
                             let name = self.last.insert(own.unwrap_or(entry.name)).clone();
-                            self.items.push_back((name, Item::File(entry.target, Box::new(found))));
+                            self.items.push_back((name, MergeItem::File(entry.target, Box::new(found))));
                         }
                         // The file was removed since it was listed, or purged from history.
                         None => {
@@ -192,7 +192,7 @@ impl End {
         Ok(())
     }
 
-    fn take(&mut self, name: &Bytes) -> Option<Item> {
+    fn take(&mut self, name: &Bytes) -> Option<MergeItem> {
         self.items.pop_front_if(|(first, _)| first == name).map(|(_, item)| item)
     }
 }
@@ -222,7 +222,11 @@ fn is_deferred(name: &[u8]) -> bool {
 
 /// Returns the next batch of names from either side, paired and in order. The batch is empty once both
 /// listings have ended.
-pub(super) async fn next_pairs(job: &Job, source: &mut End, destination: &mut End) -> Result<Vec<Pair>> {
+pub(super) async fn next_pairs(
+    job: &BucketSyncJob,
+    source: &mut MergeSide,
+    destination: &mut MergeSide,
+) -> Result<Vec<Pair>> {
     let mut pairs = Vec::new();
     while pairs.len() < PAIRS_MAX {
         let (one, other) = tokio::try_join!(source.peek(job), destination.peek(job))?;
@@ -237,8 +241,8 @@ pub(super) async fn next_pairs(job: &Job, source: &mut End, destination: &mut En
 
 /// Returns the subdirectories of either side, paired by name. Call this after all pairs were taken.
 pub(super) fn directories(
-    source: End,
-    mut destination: End,
+    source: MergeSide,
+    mut destination: MergeSide,
 ) -> Vec<(Bytes, Option<InodeId>, Option<InodeId>)> {
     let paired = |(name, inode)| (Bytes::clone(&name), Some(inode), destination.directories.remove(&name));
     let mut all = source.directories.into_iter().map(paired).collect::<Vec<_>>();

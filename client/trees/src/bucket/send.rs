@@ -14,20 +14,20 @@ use eggs_proto::InodeId;
 use parking_lot::Mutex;
 
 use super::attributes::EXPORT;
-use super::left_out::{Presence, Reason, Tally};
-use super::merge::{self, End, Item, Pair};
+use super::left_out::{EntryPresence, LeftOutReason, LeftOutTally};
+use super::merge::{self, MergeItem, MergeSide, Pair};
 use super::to_object::NewObject;
-use super::{Job, compare, folder_blobs, links};
+use super::{BucketSyncJob, compare, folder_blobs, links};
 use crate::walk::{self, Entered, Visitor};
 use crate::{About, ClusterPath, Error, Event, NotKept, Result, SyncChange, TreePath, placeholders};
 
 struct Sender {
-    job: Arc<Job>,
+    job: Arc<BucketSyncJob>,
     view: View,
     /// With what has changed since.
     earlier: Option<(View, Census)>,
     export: Option<String>,
-    left_out: Arc<Tally>,
+    left_out: Arc<LeftOutTally>,
     has_entries: AtomicBool,
     /// Keys that a sync removes after everything was copied.
     removals: Mutex<Vec<String>>,
@@ -45,11 +45,11 @@ struct Node {
 }
 
 pub(super) async fn run(
-    job: &Arc<Job>,
+    job: &Arc<BucketSyncJob>,
     (view, directory, path): (View, InodeId, TreePath),
     earlier: Option<View>,
     export: Option<u64>,
-    left_out: Arc<Tally>,
+    left_out: Arc<LeftOutTally>,
 ) -> Result {
     check_whole(job, &view, directory, &path).await?;
     if earlier.is_none() {
@@ -87,7 +87,7 @@ pub(super) async fn run(
 }
 
 /// A directory above the user's grants lists only the way to them, so all else would seem to be deleted.
-async fn check_whole(job: &Job, view: &View, directory: InodeId, path: &TreePath) -> Result {
+async fn check_whole(job: &BucketSyncJob, view: &View, directory: InodeId, path: &TreePath) -> Result {
     if !job.options.delete || view.client().reads_all_of(directory).await.about(path)? {
         return Ok(());
     }
@@ -110,12 +110,12 @@ impl Visitor for Sender {
         let is_listed = changes.as_ref().is_none_or(|changes| changes.is_changed);
         let only = self.changed_names(node, changes.as_ref()).await?;
         let mut now =
-            End::in_cluster(&self.view, node.now.filter(|_| is_listed), &node.path).only(only.clone());
+            MergeSide::in_cluster(&self.view, node.now.filter(|_| is_listed), &node.path).only(only.clone());
         let mut known = match &self.earlier {
             Some((earlier, _)) => {
-                End::in_cluster(earlier, node.known.filter(|_| is_listed), &node.path).only(only)
+                MergeSide::in_cluster(earlier, node.known.filter(|_| is_listed), &node.path).only(only)
             }
-            None => End::in_bucket(node.known.map(|_| &node.key[..])),
+            None => MergeSide::in_bucket(node.known.map(|_| &node.key[..])),
         };
         if is_listed {
             let listed = known.marker(job).await?;
@@ -148,7 +148,7 @@ impl Visitor for Sender {
                 && !is_unchanged
                 && (has_parts || !job.options.leaves_out(&node.below, &name, true))
                 && let Some(key) =
-                    self.key(node, &name, Presence { now: now.is_some(), before: known.is_some() })?
+                    self.key(node, &name, EntryPresence { now: now.is_some(), before: known.is_some() })?
             {
                 self.has_entries.fetch_or(now.is_some(), Relaxed);
                 entered.children.push(Node {
@@ -169,8 +169,8 @@ fn is_regular(file: &Metadata) -> bool {
 }
 
 /// Whether it is a symlink or a special file.
-fn is_link(item: &Item) -> bool {
-    matches!(item, Item::File(_, file) if !is_regular(file))
+fn is_link(item: &MergeItem) -> bool {
+    matches!(item, MergeItem::File(_, file) if !is_regular(file))
 }
 
 impl Sender {
@@ -186,11 +186,11 @@ impl Sender {
     }
 
     /// `None`: no object can have this name. That is reported if the source has it.
-    fn key(&self, node: &Node, name: &Bytes, presence: Presence) -> Result<Option<String>> {
+    fn key(&self, node: &Node, name: &Bytes, presence: EntryPresence) -> Result<Option<String>> {
         let key = std::str::from_utf8(name).ok().map(|name| format!("{}{name}", node.key));
         let key = key.filter(|key| self.job.bucket.address().keeps_path(key));
         if key.is_none() {
-            self.left_out.note(Reason::Name, &node.below, name, presence);
+            self.left_out.note(LeftOutReason::Name, &node.below, name, presence);
         }
         if key.is_none() && presence.now {
             let why = match merge::own_name(name) {
@@ -212,7 +212,7 @@ impl Sender {
         self.job.run.report(Event::Skipped(&Error::refused(node.path.join(name), why)))
     }
 
-    async fn file(&self, node: &Node, (name, now, known): Pair, source: &End) -> Result {
+    async fn file(&self, node: &Node, (name, now, known): Pair, source: &MergeSide) -> Result {
         let job = &self.job;
         self.has_entries.fetch_or(now.is_some(), Relaxed);
         if job.options.leaves_out(&node.below, &name, false) {
@@ -221,21 +221,23 @@ impl Sender {
         if source.placeholders.contains(&name) {
             return placeholders::report_left_out(&job.run, node.path.join(&name));
         }
-        let presence = Presence { now: now.is_some(), before: known.is_some() };
+        let presence = EntryPresence { now: now.is_some(), before: known.is_some() };
         let Some(key) = self.key(node, &name, presence)? else { return Ok(()) };
-        let as_link =
-            Presence { now: now.as_ref().is_some_and(is_link), before: known.as_ref().is_some_and(is_link) };
-        self.left_out.note(Reason::Link, &node.below, &name, as_link);
+        let as_link = EntryPresence {
+            now: now.as_ref().is_some_and(is_link),
+            before: known.as_ref().is_some_and(is_link),
+        };
+        self.left_out.note(LeftOutReason::Link, &node.below, &name, as_link);
         job.progress.comparing(|| key.clone());
         let known = known.filter(|known| !is_link(known));
         self.note_lacking(node, &name, &key, [now.as_ref(), known.as_ref()]);
         let is_stored_by_others = match (&now, &known) {
-            (None, Some(Item::Object(listed)))
+            (None, Some(MergeItem::Object(listed)))
                 if job.options.delete && source.directories.contains_key(&name) =>
             {
                 folder_blobs::is_marked(job, &key, listed).await?
             }
-            (Some(Item::File(_, link)), Some(Item::Object(listed))) if self.export.is_none() => {
+            (Some(MergeItem::File(_, link)), Some(MergeItem::Object(listed))) if self.export.is_none() => {
                 links::are_same(job, &key, link, listed).await?
             }
             _ => false,
@@ -244,7 +246,7 @@ impl Sender {
             return Ok(());
         }
         let (target, file) = match now {
-            Some(Item::File(target, file)) if is_regular(&file) => (target, file),
+            Some(MergeItem::File(target, file)) if is_regular(&file) => (target, file),
             other => {
                 if other.is_some() && self.export.is_none() {
                     self.skip(node, &name, "it is left out: a bucket has no links and special files")?;
@@ -257,8 +259,8 @@ impl Sender {
             }
         };
         let is_same = match &known {
-            Some(Item::File(_, earlier)) => compare::is_unchanged(earlier, &file),
-            Some(Item::Object(listed)) => compare::is_sent(job, &key, &file, listed).await?,
+            Some(MergeItem::File(_, earlier)) => compare::is_unchanged(earlier, &file),
+            Some(MergeItem::Object(listed)) => compare::is_sent(job, &key, &file, listed).await?,
             None => false,
         };
         if is_same {
@@ -271,7 +273,7 @@ impl Sender {
             self.upload(target, &key, &node.path.join(&name)).await?;
         }
         if file.links() > 1 && self.export.is_none() {
-            job.lacks(&node.path.join(&name), NotKept { hard_links: 1, ..NotKept::default() });
+            job.report_not_kept(&node.path.join(&name), NotKept { hard_links: 1, ..NotKept::default() });
         }
         job.copied(file.size);
         Ok(())
@@ -282,16 +284,16 @@ impl Sender {
     }
 
     /// Reports and counts a file whose object has no room for all its attributes.
-    fn note_lacking(&self, node: &Node, name: &[u8], key: &str, now_and_before: [Option<&Item>; 2]) {
+    fn note_lacking(&self, node: &Node, name: &[u8], key: &str, now_and_before: [Option<&MergeItem>; 2]) {
         let [now, before] = now_and_before.map(|item| match item {
-            Some(Item::File(_, file)) if is_regular(file) && !file.xattrs.is_empty() => {
+            Some(MergeItem::File(_, file)) if is_regular(file) && !file.xattrs.is_empty() => {
                 !self.new_object(file, key).is_whole
             }
             _ => false,
         });
-        self.left_out.note(Reason::Attributes, &node.below, name, Presence { now, before });
+        self.left_out.note(LeftOutReason::Attributes, &node.below, name, EntryPresence { now, before });
         if now {
-            self.job.lacks(&node.path.join(name), NotKept { xattrs: 1, ..NotKept::default() });
+            self.job.report_not_kept(&node.path.join(name), NotKept { xattrs: 1, ..NotKept::default() });
         }
     }
 
@@ -299,7 +301,7 @@ impl Sender {
         let job = &self.job;
         let failed = |error| self.job.failure(key, &error);
         let reader = self.view.open_inode(target).await.about(path)?;
-        let _room = job.room(2 * Upload::memory(reader.size())).await;
+        let _room = job.reserve_memory(2 * Upload::memory(reader.size())).await;
         let description = self.new_object(reader.metadata(), key).description;
         let mut upload = job.bucket.upload_described(key, reader.size(), description).map_err(failed)?;
         let mut stream = reader.stream(0);
@@ -337,7 +339,7 @@ impl Sender {
     async fn remove(&self, key: String) -> Result {
         self.job.run.goes_on()?;
         if !self.job.is_planned(SyncChange::Remove, &key)? {
-            let _room = self.job.room(0).await;
+            let _room = self.job.reserve_memory(0).await;
             self.job.bucket.delete(&key).await.map_err(|error| self.job.failure(&key, &error))?;
         }
         self.job.note_success();

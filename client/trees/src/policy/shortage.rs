@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use eggs_client::Policies;
 use eggs_proto::flags;
-use eggs_proto::hardware::{Hardware, Request, Shortage as Lack};
+use eggs_proto::hardware::{FitRequest, Hardware, Shortage as Lack};
 use eggs_proto::limits::CLASS_CLOUD;
 use eggs_proto::pb::{BlockServiceInfo, Shape, SpanRule};
 use eggs_proto::policy::{self, class_name, layout_name};
@@ -42,7 +42,7 @@ pub fn shortages(policies: &Policies, disks: &[BlockServiceInfo]) -> Vec<Shortag
             continue;
         }
         if let Some(fitting) = policy::fitting(policies).filter(|_| class != u32::from(CLASS_CLOUD)) {
-            warnings.extend(of_fitted(&Request::new(rule.max_size, class, fitting), disks));
+            warnings.extend(of_fitted(&FitRequest::new(rule.max_size, class, fitting), disks));
             continue;
         }
         let mut domains: BTreeMap<&str, u32> = BTreeMap::new();
@@ -104,7 +104,7 @@ pub fn survival(parity: u32) -> String {
 }
 
 /// A layout that follows the drives needs only enough of them for its least parity.
-fn of_fitted(request: &Request<'_>, disks: &[BlockServiceInfo]) -> Option<Shortage> {
+fn of_fitted(request: &FitRequest<'_>, disks: &[BlockServiceInfo]) -> Option<Shortage> {
     let Err(Lack::Drives { needed, alive }) = Hardware::new(disks, None).fit(request) else { return None };
     let class = match request.fitting.fit() {
         eggs_proto::pb::Fit::InClass => format!("{} ", class_name(request.storage_class)),

@@ -1,6 +1,6 @@
 //! The rules for named disks, on made-up file systems.
 
-use eggs_blockd::Owner;
+use eggs_blockd::DiskOwner;
 
 use super::*;
 use crate::manifest::{Manifest, NamedRow};
@@ -26,7 +26,7 @@ fn disk_of(cluster: ClusterId, path: &str, id: u64) -> Site {
         class: CLASS_FLASH,
         domain: "disk-00".to_owned(),
         formatted_by: cluster,
-        owner: Owner { cluster, restores: 0 },
+        owner: DiskOwner { cluster, restores: 0 },
         has_backup: false,
         has_segments: false,
     };

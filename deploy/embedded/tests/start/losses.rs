@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use eggs_blockd::Owner;
+use eggs_blockd::DiskOwner;
 use eggs_blockd::offline::OfflineDisk;
 use eggs_embedded::{Cluster, Config, More, write_restored};
 use eggs_proto::ClusterId;
@@ -107,7 +107,7 @@ async fn disks_that_a_restore_has_taken_name_its_directory() {
     Cluster::start(config(&old, None)).await.unwrap().stop().await;
     let disk = old.join("disks/03");
     let cluster = ClusterId([7; 16]);
-    OfflineDisk::open(&disk).unwrap().take_over(Owner { cluster, restores: 1 }).unwrap();
+    OfflineDisk::open(&disk).unwrap().take_over(DiskOwner { cluster, restores: 1 }).unwrap();
     fs::create_dir(&new).unwrap();
     write_restored(&new, cluster, &[disk]).unwrap();
     let error = Cluster::start(config(&old, None)).await.unwrap_err().to_string();

@@ -4,7 +4,7 @@
 use axum::Json;
 use axum::routing::{get, post};
 use eggs_proto::access::Role;
-use eggs_proto::hardware::Pool;
+use eggs_proto::hardware::DiskPool;
 use eggs_proto::pb::{BlockServiceInfo, ClusterMapReply, Policies};
 use eggs_proto::{BlockServiceId, flags, policy};
 use eggs_report::{FlagChange, LeftOnHost, disks, drain_host};
@@ -159,7 +159,7 @@ fn effect(
     Ok(effect)
 }
 
-fn writable(map: &ClusterMapReply, pool: Pool) -> impl Iterator<Item = &BlockServiceInfo> {
+fn writable(map: &ClusterMapReply, pool: DiskPool) -> impl Iterator<Item = &BlockServiceInfo> {
     let disks = map.block_services.iter().filter(move |info| pool.has(info.storage_class));
     disks.filter(|info| flags::writable(info.flags) && !info.read_only)
 }
@@ -167,7 +167,8 @@ fn writable(map: &ClusterMapReply, pool: Pool) -> impl Iterator<Item = &BlockSer
 /// Whether the disks that may take the blocks of `disk` have as many bytes free.
 fn has_room(after: &ClusterMapReply, policies: &Policies, disk: &BlockServiceInfo) -> bool {
     let class = disk.storage_class;
-    let pool = policy::fitting(policies).map_or(Pool::Class(class), |fitting| Pool::of(fitting.fit(), class));
+    let pool = policy::fitting(policies)
+        .map_or(DiskPool::Class(class), |fitting| DiskPool::of(fitting.fit(), class));
     writable(after, pool).map(|info| info.available_bytes).fold(0, u64::saturating_add) >= disk.used_bytes
 }
 

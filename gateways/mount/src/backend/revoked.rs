@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use eggs_client::upkeep::Upkeep;
 use eggs_client::{ClientError, ListOptions, Metadata};
-use eggs_proto::acl::{self, Acl, Protection};
+use eggs_proto::acl::{self, InodePermissions, PosixAcl};
 use eggs_proto::lineage::Lineage;
 use eggs_proto::{InodeId, Time};
 use parking_lot::Mutex;
@@ -36,7 +36,7 @@ struct Seen {
     inode: InodeId,
     /// Null for a file, and for a removed directory.
     parent: InodeId,
-    protection: Protection,
+    protection: InodePermissions,
 }
 
 /// Today's directories, by their parent and name, or by their inode and an empty name.
@@ -169,8 +169,8 @@ impl Mount {
             .xattrs
             .into_iter()
             .find(|(name, _)| name == acl::ACCESS)
-            .and_then(|(_, value)| Acl::parse(&value));
-        let protection = Protection {
+            .and_then(|(_, value)| PosixAcl::parse(&value));
+        let protection = InodePermissions {
             mode: found.mode,
             uid: uid.unwrap_or(found.uid),
             gid: gid.unwrap_or(found.gid),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use eggs_client::upkeep::{Claim, Claims, Upkeep};
+use eggs_client::upkeep::{Claim, ClaimFinder, Upkeep};
 use eggs_client::{Client, ClientError, Directory, Durable, Metadata, MountRoot, MountWarnings, Policies};
 use eggs_daemon::memory;
 use eggs_mount_core::Errno;
@@ -72,7 +72,7 @@ pub(crate) struct Shared {
     /// Nothing can be changed through this mount.
     is_read_only: bool,
     policies: Mutex<KnownPolicies>,
-    links: Mutex<Option<(Instant, Arc<Claims>)>>,
+    links: Mutex<Option<(Instant, Arc<ClaimFinder>)>>,
     started: Instant,
     pub streams: Arc<Semaphore>,
     /// Rises with each write to a stream.
@@ -311,10 +311,10 @@ impl Shared {
         self.recent_links().of_links(anchor).await
     }
 
-    fn recent_links(&self) -> Arc<Claims> {
+    fn recent_links(&self) -> Arc<ClaimFinder> {
         let mut recent = self.links.lock();
         recent.take_if(|(since, _)| since.elapsed() > LINKS_FRESH);
-        let begin = || (Instant::now(), Arc::new(Claims::for_writer(&Upkeep::new(&self.client))));
+        let begin = || (Instant::now(), Arc::new(ClaimFinder::for_writer(&Upkeep::new(&self.client))));
         Arc::clone(&recent.get_or_insert_with(begin).1)
     }
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use eggs_proto::clock::{SETTLING, SYNCHRONIZED_GAP_MAX};
-use eggs_proto::doubt::{self, Doubt, leap_text};
+use eggs_proto::doubt::{self, Doubt, clock_jump_text};
 use eggs_proto::text::{period, utc_minute};
 use eggs_proto::{BlockServiceId, Time, pb};
 
@@ -18,7 +18,7 @@ const AGES: &str = "Existing files then count as that much older for retention a
 pub(super) fn find(map: &pb::ClusterMapReply) -> Vec<Finding> {
     let doubts = doubt::all(map);
     let mut found = doubts.iter().filter_map(|&doubt| of(map, doubt)).collect::<Vec<_>>();
-    if !doubts.iter().any(|doubt| matches!(doubt, Doubt::Leap(_))) {
+    if !doubts.iter().any(|doubt| matches!(doubt, Doubt::ClockJump(_))) {
         found.extend(single_leaps(map));
     }
     if !doubts.iter().any(|doubt| doubt.is_about_clocks()) {
@@ -60,7 +60,7 @@ fn of(map: &pb::ClusterMapReply, doubt: Doubt) -> Option<Finding> {
     let finding = match doubt {
         // A store cannot tell such a leap from a long time without power, unless a time service confirms its
         // clock.
-        Doubt::Leap(seconds) if !is_plausible(seconds) && is_possible_gap(seconds) => {
+        Doubt::ClockJump(seconds) if !is_plausible(seconds) && is_possible_gap(seconds) => {
             let advice = format!(
                 "if the clocks are right, run `{command}` now. {AGES}. If they are wrong, correct them. With a time service \
                  such as systemd-timesyncd, a cluster that was off needs no command"
@@ -70,7 +70,7 @@ fn of(map: &pb::ClusterMapReply, doubt: Doubt) -> Option<Finding> {
             );
             Finding::degraded(Kind::ClockLeap, text, advice)
         }
-        Doubt::Leap(seconds) => {
+        Doubt::ClockJump(seconds) => {
             let wait =
                 if is_plausible(seconds) { format!(", or wait for {settling}") } else { String::new() };
             let advice = format!("correct the clocks. If they are right, run `{command}`{wait}. {AGES}");
@@ -152,7 +152,7 @@ fn single_leaps(map: &pb::ClusterMapReply) -> impl Iterator<Item = Finding> {
     by_host.into_iter().map(|(host, seconds)| {
         let text = format!(
             "the clock of host {host} has jumped {}: it goes by the time of the others",
-            leap_text(seconds)
+            clock_jump_text(seconds)
         );
         Finding::degraded(Kind::ClockLeap, text, "synchronize it, with chrony or systemd-timesyncd")
             .on_hosts([host])

@@ -1,6 +1,6 @@
 //! Findings about files that survive less than the cluster should.
 
-use eggs_proto::hardware::{Hardware, Protection};
+use eggs_proto::hardware::{FaultTolerance, Hardware};
 use eggs_proto::policy::layout_name;
 use eggs_proto::text::count;
 use eggs_proto::{flags, pb};
@@ -82,7 +82,7 @@ fn too_wide(map: &pb::ClusterMapReply, hardware: &Hardware) -> Option<Finding> {
 }
 
 /// The loss that files would not survive with `lower`, although they do with `higher`.
-fn shortfall(lower: Protection, higher: Protection) -> String {
+fn shortfall(lower: FaultTolerance, higher: FaultTolerance) -> String {
     if lower.parity < higher.parity {
         count(higher.parity.into(), "drive", "drives")
     } else {

@@ -1,7 +1,7 @@
 //! Tests the stored target, the record of damage, and the evidence about disks (RG-44 to RG-46).
 
 use eggs_proto::flags::{DECOMMISSIONED, NO_WRITE, WRITTEN_OFF};
-use eggs_proto::hardware::{Hardware, Pool};
+use eggs_proto::hardware::{DiskPool, Hardware};
 use eggs_proto::limits::{LEVEL_DRIVES, LEVEL_TARGETS};
 
 use super::*;
@@ -48,7 +48,7 @@ impl Registry {
     }
 
     fn target(&self) -> u32 {
-        Hardware::of(&self.map()).goal(Pool::Mixed).parity
+        Hardware::of(&self.map()).goal(DiskPool::Mixed).parity
     }
 
     fn first_disk(&self) -> pb::BlockServiceInfo {

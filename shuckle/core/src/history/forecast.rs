@@ -4,7 +4,7 @@
 //! the time show it, so one large copy is not taken for a trend. All disks count as one pool, although one
 //! class of them may fill earlier.
 
-use eggs_proto::hardware::{Hardware, Pool, Shortage};
+use eggs_proto::hardware::{DiskPool, Hardware, Shortage};
 use eggs_proto::{flags, pb, policy};
 
 const DAY_SECONDS: f64 = 86_400.0;
@@ -33,7 +33,7 @@ pub(super) fn usable_bytes(map: &pb::ClusterMapReply) -> Option<u64> {
     };
     let in_pool = storable.bytes.checked_div(layout.data.into())?.saturating_mul(layout.blocks().into());
     let fit = policy::fitting(&policies).map_or(pb::Fit::Exact, |fitting| fitting.fit());
-    let pool = Pool::of(fit, usual.storage_class);
+    let pool = DiskPool::of(fit, usual.storage_class);
     let disks =
         map.block_services.iter().filter(|info| flags::writable(info.flags) && !flags::is_bucket(info.flags));
     let others = disks.filter(|info| !info.read_only && !pool.has(info.storage_class));

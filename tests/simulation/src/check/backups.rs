@@ -13,8 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use bytes::Bytes;
-use eggs_backup_core::files::Name;
-use eggs_backup_core::{Listing, place};
+use eggs_backup_core::files::BackupFileName;
+use eggs_backup_core::{PlaceListing, place};
 use eggs_machine::group;
 use eggs_proto::{BlockServiceId, ClusterId, GroupId, InodeId, Time, pb};
 
@@ -198,7 +198,7 @@ fn look_at(world: &World, ledger: &mut Ledger, place: BlockServiceId) -> Result<
     let folder = ledger.folders.borrow().of(place);
     let mut cuts = ledger.cuts.remove(&place).unwrap_or_default();
     let Some(manifest) = whole_newest(ledger, place, &folder)? else { return Ok(()) };
-    let name = Name::Manifest(manifest.number).to_string();
+    let name = BackupFileName::Manifest(manifest.number).to_string();
     let cut = match cuts.values().find(|cut| cut.is_of(&manifest)) {
         Some(cut) => Rc::clone(cut),
         None => {
@@ -216,7 +216,9 @@ fn look_at(world: &World, ledger: &mut Ledger, place: BlockServiceId) -> Result<
         cut.needs_none_of(place, listed).map_err(|what| Check::Horizon.violated(what))?;
     }
     let is_bucket = Some(place) == world.common.bucket_id();
-    cuts.retain(|&number, _| is_bucket && folder.files.contains_key(&Name::Manifest(number).to_string()));
+    cuts.retain(|&number, _| {
+        is_bucket && folder.files.contains_key(&BackupFileName::Manifest(number).to_string())
+    });
     cuts.insert(manifest.number, cut);
     ledger.cuts.insert(place, cuts);
     Ok(())
@@ -229,11 +231,11 @@ fn whole_newest(
     folder: &Folder,
 ) -> Result<Option<pb::BackupManifest>, Violation> {
     let broken = |error| Check::Places.violated(format!("BK-3: {place}: {error}"));
-    let listing = at_once(Listing::read(folder)).map_err(broken)?;
+    let listing = at_once(PlaceListing::read(folder)).map_err(broken)?;
     let Some(&number) = listing.manifests().last() else { return Ok(None) };
     let manifest = at_once(place::read_manifest(folder, number)).map_err(broken)?;
-    let is_cleared = |name: Name| ledger.cleared.contains(&(place, name.to_string()));
-    match listing.lacks(&manifest) {
+    let is_cleared = |name: BackupFileName| ledger.cleared.contains(&(place, name.to_string()));
+    match listing.first_missing_file(&manifest) {
         None => Ok((manifest.cut != 0).then_some(manifest)),
         Some(name) if is_cleared(name) => Ok(None),
         Some(name) => {

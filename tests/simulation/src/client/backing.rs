@@ -17,10 +17,10 @@ use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
 
-use eggs_backup_core::horizon::{Promise, Promises};
-use eggs_backup_core::lines::{self, Review};
-use eggs_backup_core::writer::{Plan, Round, Sizes};
-use eggs_backup_core::{BackupError, Keep, Writer, choose};
+use eggs_backup_core::horizon::{BackupPromise, BackupPromises};
+use eggs_backup_core::lines::{self, BackupReview};
+use eggs_backup_core::writer::{BackupRoundOptions, BackupSizeLimits, BackupWriterConfig};
+use eggs_backup_core::{BackupError, BackupWriter, CutRetention, choose};
 use eggs_proto::backups::OVERDUE_AFTER;
 use eggs_proto::pb::registry_reply::Result as RegistryAnswer;
 use eggs_proto::pb::write_op::Op;
@@ -59,9 +59,9 @@ pub(super) enum Role {
 pub(super) struct Backer {
     line: Line,
     /// The chosen disks and the bucket.
-    promises: RefCell<BTreeMap<BlockServiceId, Promise>>,
+    promises: RefCell<BTreeMap<BlockServiceId, BackupPromise>>,
     /// A writer is taken out while its round runs.
-    writers: RefCell<BTreeMap<BlockServiceId, Writer<RemotePlace>>>,
+    writers: RefCell<BTreeMap<BlockServiceId, BackupWriter<RemotePlace>>>,
     /// [`Bug::HorizonBeforeManifest`]: when the last round began.
     began: Cell<Time>,
     restripes: Rc<Gate>,
@@ -74,7 +74,7 @@ struct Line {
     common: Rc<Common>,
     role: Role,
     /// By the map of the last round.
-    review: Rc<Cell<Review>>,
+    review: Rc<Cell<BackupReview>>,
 }
 
 /// The garbage that a shard may list, and the places whose backups stay whole if it is erased.
@@ -106,7 +106,7 @@ impl Line {
 impl Backer {
     pub fn new(calls: Calls, common: Rc<Common>, role: Role, restripes: Rc<Gate>) -> Rc<Backer> {
         let promises =
-            RefCell::new(common.bucket_id().map(|id| (id, Promise::default())).into_iter().collect());
+            RefCell::new(common.bucket_id().map(|id| (id, BackupPromise::default())).into_iter().collect());
         let line = Line { calls, common, role, review: Rc::default() };
         Rc::new(Backer { line, promises, writers: RefCell::default(), began: Cell::default(), restripes })
     }
@@ -166,7 +166,7 @@ impl Backer {
     pub async fn round(self: &Rc<Self>) -> bool {
         let answer = self.line.calls.registry(whole_map(false), self.line.until()).await;
         let Ok(RegistryAnswer::Map(map)) = answer else { return false };
-        let mut review = Review::of(&map);
+        let mut review = BackupReview::of(&map);
         review.kept_until.take_if(|_| self.line.has_bug(Bug::ThinsInDoubt));
         self.line.review.set(review);
         let is_added = map.backup_settings.as_ref().is_some_and(|settings| settings.bucket.is_some());
@@ -225,7 +225,8 @@ impl Backer {
         let mut disks = self.promises.borrow().clone();
         let bucket_id = self.line.common.bucket_id();
         let bucket = bucket_id.and_then(|id| disks.remove(&id));
-        let promises = Promises { disks: disks.values().cloned().collect(), bucket, are_disks_full: false };
+        let promises =
+            BackupPromises { disks: disks.values().cloned().collect(), bucket, are_disks_full: false };
         let mut horizon = promises.horizon(shard.into(), now);
         // BK-2 ends after `OVERDUE_AFTER`, and holds for a failing place only while all fail.
         let has_waited = now.since(Time(horizon.disks)) == OVERDUE_AFTER;
@@ -278,14 +279,14 @@ impl Backer {
         let known = self.writers.borrow_mut().remove(&id);
         let mut writer = match known {
             Some(writer) => writer,
-            None => Writer::open(place.clone(), self.plan(id), &leaders).await?,
+            None => BackupWriter::open(place.clone(), self.plan(id), &leaders).await?,
         };
         let began = self.line.calls.port.now();
         self.line.common.backups.borrow_mut().begin_round(id, self.line.role == Role::Relieved, began);
         let outcome = if self.has_contents() && Some(id) == self.line.common.bucket_id() {
             BucketRound::new(&self.line, &leaders, &mut writer).run(&self.restripes).await
         } else {
-            writer.cut(&leaders, Round::default()).await.map(|_| Ok(()))
+            writer.cut(&leaders, BackupRoundOptions::default()).await.map(|_| Ok(()))
         };
         match (&outcome, writer.newest()) {
             (Ok(_), Some(newest)) => {
@@ -304,14 +305,14 @@ impl Backer {
         outcome?.map_err(BackupError::Contents)
     }
 
-    fn plan(&self, place: BlockServiceId) -> Plan {
+    fn plan(&self, place: BlockServiceId) -> BackupWriterConfig {
         let port = &self.line.calls.port;
         let keep = match self.line.role {
-            _ if Some(place) != self.line.common.bucket_id() => Keep::Newest,
-            Role::Finishing => Keep::For(Duration::ZERO),
-            Role::Chosen | Role::Relieved => Keep::For(BUCKET_KEEPS),
+            _ if Some(place) != self.line.common.bucket_id() => CutRetention::Newest,
+            Role::Finishing => CutRetention::For(Duration::ZERO),
+            Role::Chosen | Role::Relieved => CutRetention::For(BUCKET_KEEPS),
         };
-        let sizes = Sizes {
+        let sizes = BackupSizeLimits {
             file_bytes: [4000, 30_000, 1 << 20][port.below(3)],
             tail_bytes: [0, 3000, 20_000][port.below(3)],
             log_bytes_min: [4000, 100_000][port.below(2)],
@@ -319,7 +320,7 @@ impl Backer {
             log_age_max: Duration::from_secs(if place.0.is_multiple_of(2) { 20 } else { 86_400 }),
         };
         let groups = port.cluster.shards().map(GroupId::from).chain([GroupId::CROSSDIR]).collect();
-        Plan { cluster: port.cluster.id, place, groups, keep, sizes }
+        BackupWriterConfig { cluster: port.cluster.id, place, groups, keep, sizes }
     }
 }
 

@@ -9,7 +9,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use eggs_client_core::shared_holds::{Job, SharedHolds, Writing, covers};
+use eggs_client_core::shared_holds::{InFlightWrite, Job, SharedHoldCache, covers};
 use eggs_proto::pb::shard_reply::Result as Reply;
 use eggs_proto::pb::shard_request::Op;
 use eggs_proto::{ServiceError, ShardError, ShardId, pb};
@@ -34,7 +34,7 @@ const AGAIN_STRIDE: usize = 8;
 const AGAIN_EVERY: u64 = 40 * MILLISECOND;
 
 pub(crate) struct Reader {
-    holds: RefCell<SharedHolds>,
+    holds: RefCell<SharedHoldCache>,
     /// These do not pass through the holds.
     calls: Calls,
     common: Rc<Common>,
@@ -46,7 +46,7 @@ pub(crate) struct Reader {
 }
 
 /// Ends a write also if its future is dropped.
-struct OnItsWay<'a>(&'a Reader, Option<Writing>);
+struct OnItsWay<'a>(&'a Reader, Option<InFlightWrite>);
 
 impl Drop for OnItsWay<'_> {
     fn drop(&mut self) {
@@ -66,7 +66,7 @@ struct Jobs<'a> {
 impl Reader {
     pub fn new(name: String, calls: &Calls, common: Rc<Common>) -> Reader {
         let bytes_max = if calls.port.chance(25) { FEW_BYTES } else { MANY_BYTES };
-        let holds = SharedHolds::new(name, calls.port.entropy()).with_limits(READS_BEFORE, bytes_max);
+        let holds = SharedHoldCache::new(name, calls.port.entropy()).with_limits(READS_BEFORE, bytes_max);
         Reader {
             holds: RefCell::new(holds),
             calls: calls.clone(),

@@ -8,7 +8,7 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use eggs_backup_core::files::{self, Name};
+use eggs_backup_core::files::{self, BackupFileName};
 use eggs_machine::{Batch, MemoryTable, Table};
 use eggs_proto::pb::registry_request::Op;
 use eggs_proto::{BlockId, BlockServiceId, GroupId, ShardId, Time, flags, pb};
@@ -198,7 +198,9 @@ impl World {
         let common = Rc::clone(&self.common);
         self.run_task(async move |port| janitor::back_up(port, common, ROUNDS_AFTER_GOING_BACK).await)?;
         let folder = self.common.backups.borrow().folders.borrow().of(place);
-        let mut names = files::runs(latest).flat_map(Name::of_run).chain([Name::Manifest(latest.number)]);
+        let mut names = files::runs(latest)
+            .flat_map(BackupFileName::of_run)
+            .chain([BackupFileName::Manifest(latest.number)]);
         if let Some(name) = names.find(|name| !folder.files.contains_key(&name.to_string())) {
             return Err(Check::Places.violated(format!("BK-8: older stores have deleted {name} of {place}")));
         }

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use eggs_blockd_core::admission::{Space, admit_erase, check_header, check_range};
-use eggs_blockd_core::fence::{self, Verdict};
-use eggs_blockd_core::{Identity, Location, Owner, Receiving, WriteAdmission};
+use eggs_blockd_core::fence::{self, FenceDecision};
+use eggs_blockd_core::{DiskOwner, Identity, Location, Receiving, WriteAdmission};
 use eggs_proto::limits::{CLASS_FLASH, LEVEL};
 use eggs_proto::pb::backup_files_request::Op as FileOp;
 use eggs_proto::{BlockError, BlockId, BlockServiceId, ServiceError, Time, pb};
@@ -41,7 +41,7 @@ pub(crate) struct BlockHost {
 
 pub(crate) struct Disk {
     pub identity: Identity,
-    pub owner: Owner,
+    pub owner: DiskOwner,
     pub segments: Segments,
     /// Gone, with all that was on it.
     pub lost: bool,
@@ -129,12 +129,12 @@ impl BlockHost {
         self.me.wall(kernel)
     }
 
-    fn as_owner(&self) -> Owner {
-        Owner { cluster: self.cluster.id, restores: self.cluster.restores }
+    fn as_owner(&self) -> DiskOwner {
+        DiskOwner { cluster: self.cluster.id, restores: self.cluster.restores }
     }
 
-    fn may_use(&self, owner: Owner) -> bool {
-        fence::decide(owner, self.as_owner(), true) == Verdict::Use
+    fn may_use(&self, owner: DiskOwner) -> bool {
+        fence::decide(owner, self.as_owner(), true) == FenceDecision::Use
     }
 
     /// Takes over what an earlier cluster had. It tries that with every disk, so only the fence keeps an old
@@ -143,7 +143,7 @@ impl BlockHost {
         let (ours, mut bucket) = (self.as_owner(), self.bucket.as_ref().map(|bucket| bucket.borrow_mut()));
         let of_disks = self.disks.iter_mut().map(|disk| &mut disk.owner);
         for owner in of_disks.chain(bucket.as_mut().map(|bucket| &mut bucket.owner)) {
-            if fence::decide(*owner, ours, true) == Verdict::TakeOver {
+            if fence::decide(*owner, ours, true) == FenceDecision::TakeOver {
                 *owner = ours;
             }
         }

@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use eggs_blockd_core::admission::admit_erase;
-use eggs_blockd_core::{Identity, Owner};
+use eggs_blockd_core::{DiskOwner, Identity};
 use eggs_proto::limits::CLASS_CLOUD;
 use eggs_proto::{BlockError, BlockId, mac, pb};
 
@@ -14,7 +14,7 @@ pub(crate) type SharedBucket = Rc<RefCell<Bucket>>;
 
 pub(crate) struct Bucket {
     pub identity: Identity,
-    pub owner: Owner,
+    pub owner: DiskOwner,
     pub objects: BTreeMap<BlockId, Bytes>,
     /// Every object that it has ever stored.
     pub stored: BTreeSet<BlockId>,
@@ -28,7 +28,7 @@ impl Bucket {
         let identity =
             Identity { storage_class: CLASS_CLOUD, failure_domain: "cloud".to_owned(), ..identity };
         let (objects, stored, erased) = Default::default();
-        let owner = Owner::first(identity.cluster);
+        let owner = DiskOwner::first(identity.cluster);
         Rc::new(RefCell::new(Bucket { identity, owner, objects, stored, erased, is_away: false }))
     }
 

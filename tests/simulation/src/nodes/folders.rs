@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use bytes::Bytes;
-use eggs_backup_core::files::Name;
-use eggs_backup_core::{Place, PlaceError};
+use eggs_backup_core::files::BackupFileName;
+use eggs_backup_core::{BackupStorage, PlaceError};
 use eggs_proto::pb::backup_files_request::Op;
 use eggs_proto::{BlockError, BlockServiceId, ServiceError, pb};
 
@@ -50,7 +50,7 @@ impl Folders {
             Op::Put(pb::BackupFile { name, data, .. }) => {
                 let is_taken = files.get(&name).is_some_and(|there| *there != data);
                 reply.has_other_bytes = is_taken && bug != Some(Bug::PutOverwrites);
-                if matches!(Name::parse(&name), Some(Name::Manifest(_))) {
+                if matches!(BackupFileName::parse(&name), Some(BackupFileName::Manifest(_))) {
                     self.changed.insert(place);
                 }
                 if !reply.has_other_bytes {
@@ -72,7 +72,7 @@ impl Folders {
 }
 
 /// As a restore reads it: offline, and without changing it.
-impl Place for Folder {
+impl BackupStorage for Folder {
     async fn put(&self, _: &str, _: Bytes) -> Result<(), PlaceError> {
         Err(PlaceError::Failed("it is only read".to_owned()))
     }

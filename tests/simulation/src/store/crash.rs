@@ -6,8 +6,8 @@ use eggs_consensus_core::eraftpb::HardState;
 use eggs_consensus_core::memory::{MemoryLog, MemorySnapshots, MemoryState};
 use eggs_consensus_core::taking::Taking;
 use eggs_consensus_core::{
-    AppliedRow, Crew, GroupId, Job, LogChange, LogStore, LogWrite, Membership, Replicas, ReplicasOptions,
-    SnapshotStore, StateStore as _, StorageError, Ticks,
+    AppliedRow, ApplyJob, ApplyPool, GroupId, LogChange, LogStore, LogWrite, Membership, Replicas,
+    ReplicasOptions, SnapshotStore, StateStore as _, StorageError, Ticks,
 };
 use eggs_machine::hash::StateHash;
 use eggs_machine::{Machine, MemoryTable};
@@ -87,8 +87,8 @@ impl<M: Machine + Clone + 'static> Store<M> {
                 }
                 if self.has_workers {
                     replicas.use_jobs(SHORT_RUN_BYTES);
-                    let run = |jobs: Vec<Job<_, _>>| jobs.into_iter().rev().map(Job::run).collect();
-                    replicas.use_crew(Crew { threads: 2, entries_min: 2, run });
+                    let run = |jobs: Vec<ApplyJob<_, _>>| jobs.into_iter().rev().map(ApplyJob::run).collect();
+                    replicas.use_thread_pool(ApplyPool { threads: 2, entries_min: 2, run });
                 }
                 kernel.note(format_args!("{} is {}", me.id, self.id));
                 self.replicas = Some(replicas);

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use eggs_machine::hash::StateHash;
 use eggs_machine::{MemoryTable, Tx, group};
-use eggs_proto::clock::{GuardedClock, Reading, SETTLING};
-use eggs_proto::doubt::{self, Destruction};
+use eggs_proto::clock::{ClockReading, GuardedClock, SETTLING};
+use eggs_proto::doubt::{self, DestructiveWork};
 use eggs_proto::limits::LEVEL;
 use eggs_proto::pb::registry_command::Command;
 use eggs_proto::pb::registry_request::Op;
@@ -57,8 +57,8 @@ fn time(seconds: i64) -> Time {
     Time(seconds as u64 * 1_000_000_000)
 }
 
-fn reading(now: i64, error: i64) -> Reading {
-    Reading { wall: time(now + error), steady: Duration::from_secs(now as u64) }
+fn reading(now: i64, error: i64) -> ClockReading {
+    ClockReading { wall: time(now + error), steady: Duration::from_secs(now as u64) }
 }
 
 impl World {
@@ -214,7 +214,7 @@ impl World {
     fn check(&mut self) -> Result<(), String> {
         self.check_locks()?;
         let latest = time(self.now).saturating_add(TOLERANCE);
-        if self.leader().date() > latest && !Destruction::Collection.waits(&self.map()) {
+        if self.leader().date() > latest && !DestructiveWork::Collection.waits(&self.map()) {
             Err("the collector runs by a wrong date".to_owned())
         } else {
             Ok(())
@@ -323,7 +323,7 @@ fn a_long_time_without_power_needs_no_command_once_a_time_service_confirms_it() 
         world.lock_snapshot(310 * DAY);
         world.restart_after(days * DAY);
         world.run_for(20).unwrap();
-        assert!(world.check_is_well().is_err() && Destruction::Collection.waits(&world.map()));
+        assert!(world.check_is_well().is_err() && DestructiveWork::Collection.waits(&world.map()));
         world.has_time_service = true;
         world.run_for(HEARTBEAT).unwrap();
         assert_eq!(world.leader().date(), time(world.now), "new files get the right date immediately");
@@ -344,6 +344,6 @@ fn a_faulty_time_service_confirms_neither_a_leap_nor_the_wrong_year() {
             world.restart_after(10);
         }
         assert_eq!(world.run_for(700), Ok(()), "{error}");
-        assert!(Destruction::Collection.waits(&world.map()));
+        assert!(DestructiveWork::Collection.waits(&world.map()));
     }
 }

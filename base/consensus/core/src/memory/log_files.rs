@@ -95,7 +95,7 @@ mod tests {
     use crate::log_loss::stale_files;
 
     #[test]
-    fn gaps_of_earlier_versions_lose_nothing_and_losses_are_noticed() {
+    fn legacy_gaps_lose_no_data_and_lost_files_are_detected() {
         for recycles in [false, true] {
             let mut files = MemoryLogFiles { recycles, ..MemoryLogFiles::default() };
             let mut gaps = 0;

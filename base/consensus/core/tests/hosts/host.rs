@@ -6,7 +6,7 @@ use std::sync::Mutex;
 use bytes::Bytes;
 use eggs_consensus_core::memory::{MemoryLog, MemorySnapshots, MemoryState, rows};
 use eggs_consensus_core::{
-    AppliedRow, Crew, GroupCommit, GroupId, Job, LogChange, LogStore as _, LogWrite, Now, Proposal,
+    AppliedRow, ApplyJob, ApplyPool, GroupCommit, GroupId, LogChange, LogStore as _, LogWrite, Now, Proposal,
     ProposalId, Replicas, ReplicasOptions, StateStore, StorageError, Turn,
 };
 use eggs_machine::group::Applied;
@@ -92,7 +92,7 @@ fn hash_of(host: &TestReplicas, group: u16) -> StateHash {
 }
 
 #[test]
-fn one_turn_syncs_once_for_all_groups_and_rest_costs_nothing() {
+fn turn_syncs_once_for_all_groups_and_never_when_idle() {
     let mut host = new();
     let before = host.log().syncs();
     let waiting: Vec<_> = (0..GROUPS).map(|group| propose(&mut host, group, "a=1".into(), 1)).collect();
@@ -106,7 +106,7 @@ fn one_turn_syncs_once_for_all_groups_and_rest_costs_nothing() {
 }
 
 #[test]
-fn a_failed_log_write_answers_nobody() {
+fn failed_log_write_acknowledges_nothing() {
     let mut host = new();
     propose(&mut host, 0, "a=1".into(), 1);
     host.log().fail_next("no space left on device");
@@ -114,7 +114,7 @@ fn a_failed_log_write_answers_nobody() {
 }
 
 #[test]
-fn a_log_that_lost_entries_is_refused() {
+fn log_with_lost_entries_is_rejected() {
     let mut host = new();
     host.log().skip_sync();
     propose(&mut host, 0, "a=1".into(), 1);
@@ -127,7 +127,7 @@ fn a_log_that_lost_entries_is_refused() {
 }
 
 #[test]
-fn an_entry_that_cannot_be_read_is_why_the_host_stops() {
+fn unreadable_entry_is_reported_when_host_stops() {
     let mut host = new();
     for sequence in 1..4 {
         propose(&mut host, 0, "a=1".into(), sequence);
@@ -145,7 +145,7 @@ fn an_entry_that_cannot_be_read_is_why_the_host_stops() {
 
 /// No single log is long enough to justify a snapshot, but the logs together are too long.
 #[test]
-fn logs_are_shortened_that_are_large_beside_their_snapshot() {
+fn logs_larger_than_their_snapshot_are_shortened() {
     let mut host = new();
     let mut shortened = |bytes: [usize; GROUPS as usize], sequence: u64, times: u64| {
         let before = (0..GROUPS).map(|group| host.status(GroupId(group)).unwrap().snapshot_index);
@@ -179,7 +179,7 @@ fn logs_are_shortened_that_are_large_beside_their_snapshot() {
 
 /// A replica was removed and added again, and the state store has lost both changes.
 #[test]
-fn the_state_of_a_replica_that_was_here_before_is_not_used_and_no_damage() {
+fn state_of_removed_replica_is_ignored_without_error() {
     for (removed, opens) in [(true, true), (false, false)] {
         let mut host = new();
         propose(&mut host, 0, "a=1".into(), 1);
@@ -246,7 +246,7 @@ fn a_snapshot_that_cannot_be_written_is_tried_again_later() {
 
 /// The retry happens without any further write to the group.
 #[test]
-fn snapshots_that_found_no_room_are_taken_when_there_is_some() {
+fn failed_snapshot_is_retried_when_space_is_available() {
     let mut snapshots = MemorySnapshots::default();
     snapshots.fail_next("no space left on device");
     let mut host = open(MemoryLog::default(), MemoryState::default(), snapshots);
@@ -268,7 +268,7 @@ fn snapshots_that_found_no_room_are_taken_when_there_is_some() {
 
 /// Removing rows produces far less log than writing those rows did.
 #[test]
-fn a_snapshot_that_found_no_room_is_tried_again_when_rows_may_have_been_removed() {
+fn failed_snapshot_is_retried_when_rows_may_have_been_removed() {
     let mut snapshots = MemorySnapshots::default();
     snapshots.fail_next("no space left on device");
     let mut host = open(MemoryLog::default(), MemoryState::default(), snapshots);
@@ -288,7 +288,7 @@ fn a_snapshot_that_found_no_room_is_tried_again_when_rows_may_have_been_removed(
 
 /// At startup the log is only sampled, so the host may miss the one entry that removed all rows.
 #[test]
-fn after_a_start_every_log_may_have_removed_rows() {
+fn restart_assumes_every_log_may_have_removed_rows() {
     let mut host = new();
     propose(&mut host, 0, "a=1".into(), 1);
     turn(&mut host);
@@ -376,14 +376,14 @@ fn random_run(seed: u64) {
 
 #[test]
 #[ignore = "in the full suite"]
-fn random_crashes_lose_nothing_answered() {
+fn random_crashes_lose_no_acknowledged_write() {
     for seed in 0..40 {
         random_run(seed);
     }
 }
 
 #[test]
-fn a_snapshot_is_of_one_instant_while_the_group_goes_on() {
+fn snapshot_is_consistent_under_concurrent_writes() {
     let mut host = new();
     for n in 0..3000 {
         propose(&mut host, 0, format!("k{n:04}=first"), n + 1);
@@ -424,7 +424,7 @@ fn settle_with_jobs(host: &mut TestReplicas) -> Vec<Bytes> {
 }
 
 #[test]
-fn other_groups_go_on_while_a_job_applies_a_long_run() {
+fn other_groups_progress_while_a_job_applies_a_long_run() {
     let mut host = new();
     host.use_jobs(100);
     let long = format!("={}", "x".repeat(200));
@@ -445,15 +445,15 @@ fn other_groups_go_on_while_a_job_applies_a_long_run() {
 }
 
 #[test]
-fn a_crowded_turn_waits_for_its_short_runs_and_not_for_a_long_one() {
+fn busy_turn_waits_for_short_runs_but_not_for_long_ones() {
     static CROWDS: Mutex<Vec<usize>> = Mutex::new(Vec::new());
     let mut host = new();
     host.use_jobs(100);
-    let run = |jobs: Vec<Job<_, _>>| {
+    let run = |jobs: Vec<ApplyJob<_, _>>| {
         CROWDS.lock().unwrap().push(jobs.len());
-        jobs.into_iter().rev().map(Job::run).collect()
+        jobs.into_iter().rev().map(ApplyJob::run).collect()
     };
-    host.use_crew(Crew { threads: 2, entries_min: 3, run });
+    host.use_thread_pool(ApplyPool { threads: 2, entries_min: 3, run });
     let groups = |turn: Turn<()>| turn.answers.iter().map(|answer| answer.group.0).collect::<Vec<_>>();
     propose(&mut host, 0, "a=1".into(), 1);
     propose(&mut host, 1, "a=1".into(), 1);
@@ -493,7 +493,7 @@ fn a_log_that_is_mostly_unapplied_causes_no_snapshot() {
 }
 
 #[test]
-fn wanted_groups_start_first_and_none_serves_before_it_is_checked() {
+fn requested_groups_start_first_and_serve_only_after_check() {
     let mut host = new();
     // Make each group too large to be started concurrently with another.
     for group in 0..GROUPS {
@@ -527,9 +527,9 @@ fn wanted_groups_start_first_and_none_serves_before_it_is_checked() {
 
 /// A state store that panics if one commit contains many rows.
 #[derive(Default)]
-struct SmallSteps(MemoryState);
+struct SmallCommitStore(MemoryState);
 
-impl StateStore for SmallSteps {
+impl StateStore for SmallCommitStore {
     type Table = MemoryTable;
 
     fn check(&mut self, group: GroupId) -> Result<(), StorageError> {
@@ -576,7 +576,7 @@ fn a_state_is_rebuilt_in_small_steps_from_log_and_snapshot() {
     let (log, _, snapshots) = host.into_stores();
     let log = log.crashed();
     let mut host =
-        Replicas::open(options(), |_| Some(KeyValue), log, SmallSteps::default(), snapshots).unwrap();
+        Replicas::open(options(), |_| Some(KeyValue), log, SmallCommitStore::default(), snapshots).unwrap();
     let mut answers = Vec::new();
     while host.has_work() {
         answers.extend(host.turn(Now::default(), &mut |_, _| {}).unwrap().answers);

@@ -52,7 +52,7 @@ const GROUP: GroupId = GroupId(3);
 struct Net {
     hosts: BTreeMap<u64, TestReplicas>,
     stores: BTreeMap<u64, (MemoryLog, MemoryState, MemorySnapshots)>,
-    mail: VecDeque<(u64, u64, PeerBatch)>,
+    in_flight: VecDeque<(u64, u64, PeerBatch)>,
     /// Pairs (from, to) whose messages are lost.
     cut: BTreeSet<(u64, u64)>,
     now: u64,
@@ -81,7 +81,7 @@ impl Net {
         let mut net = Net {
             hosts: BTreeMap::new(),
             stores: BTreeMap::new(),
-            mail: VecDeque::new(),
+            in_flight: VecDeque::new(),
             cut: BTreeSet::new(),
             now: 1_000,
             skew: BTreeMap::new(),
@@ -121,7 +121,7 @@ impl Net {
     fn crash(&mut self, id: u64) {
         let (log, state, snapshots) = self.hosts.remove(&id).unwrap().into_stores();
         self.stores.insert(id, (log.crashed(), state.crashed(), snapshots.crashed()));
-        self.mail.retain(|&(from, to, _)| from != id && to != id);
+        self.in_flight.retain(|&(from, to, _)| from != id && to != id);
     }
 
     fn clock(&self, id: u64) -> Now {
@@ -143,7 +143,7 @@ impl Net {
                     self.turn(id);
                 }
             }
-            while let Some((from, to, batch)) = self.mail.pop_front() {
+            while let Some((from, to, batch)) = self.in_flight.pop_front() {
                 self.now += 10_000;
                 let now = self.clock(to);
                 if !self.cut.contains(&(from, to))
@@ -168,7 +168,7 @@ impl Net {
         let read = self.host(id).answer_log_read(now).unwrap();
         self.log_replies.extend(read.map(|read| ((id, read.ticket), read.reply)));
         self.sent += out.len() as u64;
-        self.mail.extend(out.into_iter().map(|(to, batch)| (id, to.0, batch)));
+        self.in_flight.extend(out.into_iter().map(|(to, batch)| (id, to.0, batch)));
         let answers = turn.answers.into_iter();
         self.answered.extend(answers.filter_map(|answer| Some(((id, answer.proposal?), answer.applied))));
         self.dropped.extend(turn.dropped.into_iter().map(|proposal| (id, proposal)));
@@ -242,7 +242,7 @@ impl Net {
         }
     }
 
-    fn same_everywhere(&self, ids: &[u64]) {
+    fn assert_replicas_equal(&self, ids: &[u64]) {
         let all: Vec<_> = ids.iter().map(|id| rows(self.hosts[id].local_view(GROUP).unwrap())).collect();
         assert!(all.windows(2).all(|pair| pair[0] == pair[1]));
         let status = self.hosts[&ids[0]].status(GROUP).unwrap();
@@ -254,7 +254,7 @@ impl Net {
 }
 
 /// Returns a network with one idle group, the id of its leader, and the id of one of its followers.
-fn led() -> (Net, u64, u64) {
+fn group_with_leader() -> (Net, u64, u64) {
     let mut net = Net::new(&[1, 2, 3], &[GROUP], false);
     let leader = net.elect();
     net.write(leader, 1, "a=1");

@@ -64,7 +64,7 @@ impl Model {
         self.capacity.checked_sub(used).unwrap_or_else(|| panic!("seed {}: a write found no room", self.seed))
     }
 
-    fn look(&mut self, at: usize) -> Disk {
+    fn check_disk(&mut self, at: usize) -> Disk {
         let free = self.free();
         let store = &mut self.stores[at];
         let disk = Disk { capacity: self.capacity, free: free + store.ballast, stored: store.stored() };
@@ -76,7 +76,7 @@ impl Model {
     /// Logs a command that leaves a group with `rows` bytes of rows, and writes the state if there is enough
     /// free space.
     fn write(&mut self, at: usize, group: usize, bytes: u64, rows: u64) {
-        self.look(at);
+        self.check_disk(at);
         if self.free() < bytes {
             // The store reopens and rebuilds its state, as far as free space allows (CS-8).
             (self.stores[at].state, self.ran_out) = (0, true);
@@ -87,14 +87,14 @@ impl Model {
         store.groups[group].log += bytes;
         let mut grown =
             (self.factor * store.sum(|group| group.rows)).saturating_sub(store.state) + removed / 4;
-        while grown > 0 && self.look(at).has_room(grown.min(MIB), false) {
+        while grown > 0 && self.check_disk(at).has_room(grown.min(MIB), false) {
             self.stores[at].state += grown.min(MIB);
             grown -= grown.min(MIB);
         }
     }
 
     fn add(&mut self, at: usize, group: usize) -> bool {
-        self.look(at);
+        self.check_disk(at);
         let is_accepted = !self.stores[at].is_full;
         if is_accepted {
             self.write(at, group, MIB, self.stores[at].groups[group].rows + MIB);
@@ -108,7 +108,7 @@ impl Model {
 
     fn snapshot(&mut self, at: usize, wanted: impl Fn(&Group) -> bool) {
         for group in 0..GROUPS {
-            let disk = self.look(at);
+            let disk = self.check_disk(at);
             let store = &mut self.stores[at];
             let group = &mut store.groups[group];
             if !wanted(group) {
@@ -124,7 +124,7 @@ impl Model {
 
     /// Runs the next space-freeing step of store `at`. Returns whether there was a step to run.
     fn step(&mut self, at: usize) -> bool {
-        let disk = self.look(at);
+        let disk = self.check_disk(at);
         let store = &mut self.stores[at];
         let needs = Needs {
             snapshot_bytes: store.sum(|group| group.snapshot),
@@ -159,12 +159,12 @@ impl Model {
         true
     }
 
-    fn rest(&mut self) {
+    fn run_until_idle(&mut self) {
         let at_rest = (0..STEPS_MAX).any(|_| [0, 1, 2].map(|at| self.step(at)) == [false; 3]);
         assert!(at_rest, "seed {}: steps without end, last {:?}", self.seed, self.taken.last());
         for at in 0..3 {
             // An oversized state file is copied even if the disk is not short of space.
-            let disk = self.look(at);
+            let disk = self.check_disk(at);
             let store = &mut self.stores[at];
             let rows = store.sum(|group| group.rows);
             if store.state > (8 * rows).max(256 * MIB) && !disk.is_tight() && disk.has_room(4 * rows, true) {
@@ -192,7 +192,7 @@ fn run(seed: u64) -> Model {
                 (refusals, added) = (0, added + 1);
             } else {
                 refusals += 1;
-                model.rest();
+                model.run_until_idle();
             }
             if random.random_ratio(1, 30) {
                 model.step(random.random_range(0..3));
@@ -208,16 +208,16 @@ fn run(seed: u64) -> Model {
         for group in 0..GROUPS {
             (0..3).for_each(|at| model.purge(at, group));
             if random.random_ratio(1, 4) {
-                model.rest();
+                model.run_until_idle();
             }
             if random.random_ratio(1, 20) {
                 // Simulate a restart, which forgets the remedies that were already tried.
                 model.stores[0].freeing = Freeing::default();
             }
         }
-        model.rest();
+        model.run_until_idle();
         for at in 0..3 {
-            let disk = model.look(at);
+            let disk = model.check_disk(at);
             assert!(!model.stores[at].is_full, "seed {seed}, round {round}: store {at} stays full: {disk:?}");
         }
     }
@@ -226,7 +226,7 @@ fn run(seed: u64) -> Model {
 
 #[test]
 #[ignore = "in the full suite"]
-fn a_full_disk_gets_room_again_when_all_is_purged() {
+fn full_disk_regains_space_after_everything_is_purged() {
     let runs: Vec<Model> = (0..300).map(run).collect();
     let ran_out = runs.iter().filter(|run| run.ran_out).count();
     assert!(ran_out <= runs.len() / 100, "the ballast was too small in {ran_out} runs");
@@ -243,17 +243,17 @@ fn a_full_disk_gets_room_again_when_all_is_purged() {
 }
 
 #[test]
-fn a_short_state_is_copied_although_the_log_has_made_room() {
+fn small_state_is_copied_even_after_log_freed_space() {
     let mut model = Model { capacity: 400 * MIB, factor: 2, ..Model::default() };
     assert!((0..400).any(|added| !model.add(0, added % GROUPS)));
     (0..GROUPS).for_each(|group| model.purge(0, group));
-    model.rest();
+    model.run_until_idle();
     assert_eq!(model.stores[0].stored(), 0, "after {:?}", model.taken);
     assert!((0..STEPS_MAX).all(|_| !model.step(0)) && !model.stores[0].freeing.goes_on());
 }
 
 #[test]
-fn new_writes_do_not_put_off_the_copy_of_the_state() {
+fn new_writes_do_not_postpone_the_state_copy() {
     let mut model = Model { capacity: 400 * MIB, factor: 2, ..Model::default() };
     assert!((0..400).any(|added| !model.add(0, added % GROUPS)));
     (0..GROUPS).for_each(|group| model.purge(0, group));
@@ -265,14 +265,14 @@ fn new_writes_do_not_put_off_the_copy_of_the_state() {
 }
 
 #[test]
-fn a_large_store_frees_space_for_a_small_one_that_refuses() {
+fn large_store_frees_space_for_a_small_full_store() {
     let mut model = Model { capacity: 2048 * MIB, factor: 2, ..Model::default() };
     assert!((0..100).all(|added| model.add(0, added % GROUPS)) && model.add(1, 0));
     (0..GROUPS).for_each(|group| model.purge(0, group));
-    model.look(0);
+    model.check_disk(0);
     model.other = model.free() - 60 * MIB;
     assert!(!model.add(1, 0));
-    assert!(!model.look(0).is_full(false), "the small one's ballast is enough for the large one");
-    model.rest();
+    assert!(!model.check_disk(0).is_full(false), "the small one's ballast is enough for the large one");
+    model.run_until_idle();
     assert!(model.add(1, 0));
 }

@@ -24,7 +24,7 @@ pub const CLUSTER: ClusterId = ClusterId([7; 16]);
 pub const SECRET: [u8; 32] = [9; 32];
 /// An address at which nothing listens, because the port is reserved.
 const NOWHERE: &str = "127.0.0.1:1";
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A state machine that appends each command to its only row, and replies with the whole row.
 pub struct Append;
@@ -54,10 +54,10 @@ pub fn row(table: Option<&dyn Table>) -> Bytes {
 }
 
 /// Polls until the condition holds, and panics on timeout.
-pub async fn eventually(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !is_so().await {
-        assert!(Instant::now() < deadline, "not within {PATIENCE:?}: {what}");
+pub async fn eventually(what: &str, mut condition: impl AsyncFnMut() -> bool) {
+    let deadline = Instant::now() + TEST_TIMEOUT;
+    while !condition().await {
+        assert!(Instant::now() < deadline, "not within {TEST_TIMEOUT:?}: {what}");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
@@ -192,7 +192,7 @@ impl Cluster {
         };
         store.start().await;
         self.stores.push(store);
-        self.tell_addresses();
+        self.distribute_addresses();
         position
     }
 
@@ -208,7 +208,7 @@ impl Cluster {
         self.stores.iter().find(|store| store.id == id).unwrap().address.clone()
     }
 
-    fn tell_addresses(&self) {
+    fn distribute_addresses(&self) {
         for store in self.stores() {
             let seen = |other: &Store| {
                 let apart = store.id != other.id && (store.isolated || other.isolated);
@@ -241,14 +241,14 @@ impl Cluster {
             serving.abort();
             let _ = serving.await;
         }
-        self.tell_addresses();
+        self.distribute_addresses();
     }
 
     pub async fn heal(&mut self, position: usize) {
         let store = &mut self.stores[position];
         store.isolated = false;
         store.serve().await;
-        self.tell_addresses();
+        self.distribute_addresses();
     }
 
     /// Copies the directory of a stopped store, for [`Cluster::start_copy`].
@@ -285,7 +285,7 @@ impl Cluster {
 
     pub async fn start_one(&mut self, position: usize) {
         self.stores[position].start().await;
-        self.tell_addresses();
+        self.distribute_addresses();
     }
 
     pub async fn stop(&mut self) {
@@ -342,7 +342,7 @@ impl Cluster {
 
     /// Sends a write to the current leader, and retries until it gets a reply.
     pub async fn write_bytes(&self, group: GroupId, sequence: u64, command: Bytes) -> Applied {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TEST_TIMEOUT;
         loop {
             let leader = self.leader_position(group).await;
             let command = command.clone();
@@ -352,7 +352,7 @@ impl Cluster {
                 Err(ConsensusError::NotLeader { .. } | ConsensusError::Busy) => {}
                 Err(error) => panic!("{error}"),
             }
-            assert!(Instant::now() < deadline, "no write within {PATIENCE:?}");
+            assert!(Instant::now() < deadline, "no write within {TEST_TIMEOUT:?}");
         }
     }
 

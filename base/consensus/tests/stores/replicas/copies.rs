@@ -13,7 +13,7 @@ async fn row_of(store: &Store) -> Bytes {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_copy_of_a_store_that_runs_takes_part_in_nothing_and_a_store_that_moved_does() {
+async fn copy_of_a_running_store_is_excluded_but_a_moved_store_rejoins() {
     let mut cluster = Cluster::start(3).await;
     cluster.write(GROUP, 1, b"a").await;
     cluster.same_everywhere(GROUP, b"a").await;

@@ -35,7 +35,7 @@ fn frame(message: &impl Message) -> Vec<u8> {
 
 /// Opens a stream and sends `bytes` after the magic. Returns the reason that the other side gives for ending
 /// the stream, if any.
-async fn say(address: &str, bytes: &[Vec<u8>]) -> Option<String> {
+async fn send_raw(address: &str, bytes: &[Vec<u8>]) -> Option<String> {
     let mut stream = TcpStream::connect(address).await.unwrap();
     stream.write_all(b"eggspeer").await.unwrap();
     for bytes in bytes {
@@ -49,13 +49,13 @@ async fn say(address: &str, bytes: &[Vec<u8>]) -> Option<String> {
     Some(pb::PeerFarewell::decode(body).unwrap().why)
 }
 
-async fn refused(address: &str, bytes: &[Vec<u8>], why: &str) {
-    let said = say(address, bytes).await.expect("a farewell");
+async fn assert_rejected(address: &str, bytes: &[Vec<u8>], why: &str) {
+    let said = send_raw(address, bytes).await.expect("a farewell");
     assert!(said.contains(why) && !said.contains('\n'), "{said:?} and not {why}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn strangers_are_refused_and_harm_nothing() {
+async fn invalid_peers_are_rejected_without_harm() {
     let mut cluster = Cluster::start(3).await;
     cluster.write(GROUP, 1, b"a").await;
     let to = cluster.store(0);
@@ -72,32 +72,32 @@ async fn strangers_are_refused_and_harm_nothing() {
     let garbage = frame(&batch(vec![garbage]));
 
     let hello = pb::PeerGreeting { secret: Bytes::from_static(&[1; 32]), ..good.clone() };
-    refused(&address, &[frame(&hello), garbage.clone()], "secret").await;
+    assert_rejected(&address, &[frame(&hello), garbage.clone()], "secret").await;
     let hello = pb::PeerGreeting { secret: Bytes::new(), ..good.clone() };
-    refused(&address, &[frame(&hello)], "secret").await;
+    assert_rejected(&address, &[frame(&hello)], "secret").await;
     let hello = pb::PeerGreeting { cluster_id: Bytes::from_static(&[1; 16]), ..good.clone() };
-    refused(&address, &[frame(&hello)], "another cluster").await;
+    assert_rejected(&address, &[frame(&hello)], "another cluster").await;
     let hello = pb::PeerGreeting { version: PROTOCOL_VERSION + 1, ..good.clone() };
-    refused(&address, &[frame(&hello)], "version").await;
-    refused(&address, &[frame(&greeting(from, StoreId(6)))], "not on this host").await;
+    assert_rejected(&address, &[frame(&hello)], "version").await;
+    assert_rejected(&address, &[frame(&greeting(from, StoreId(6)))], "not on this host").await;
     for itself in [id, StoreId(0)] {
-        refused(&address, &[frame(&greeting(itself, id))], "this store").await;
+        assert_rejected(&address, &[frame(&greeting(itself, id))], "this store").await;
     }
-    refused(&address, std::slice::from_ref(&garbage), "not on this host").await;
-    refused(&address, &[frame(&good), garbage], "raft message").await;
+    assert_rejected(&address, std::slice::from_ref(&garbage), "not on this host").await;
+    assert_rejected(&address, &[frame(&good), garbage], "raft message").await;
     // Invalid frames: too long for a greeting, corrupt, not a valid message, and truncated.
-    refused(&address, &[vec![0xff; 5000]], "too long").await;
+    assert_rejected(&address, &[vec![0xff; 5000]], "too long").await;
     let mut damaged = frame(&good);
     *damaged.last_mut().unwrap() ^= 1;
-    refused(&address, &[damaged], "checksum").await;
+    assert_rejected(&address, &[damaged], "checksum").await;
     let nonsense =
         [&2_u32.to_le_bytes()[..], &crc32fast::hash(&[0xff; 2]).to_le_bytes(), &[0xff; 2]].concat();
-    refused(&address, &[nonsense], "not a valid message").await;
-    refused(&address, &[frame(&good)[..20].to_vec()], "bytes remaining").await;
-    refused(&address, &[frame(&good), vec![0xff; 8]], "too long").await;
-    assert_eq!(say(&address, &[]).await, None);
+    assert_rejected(&address, &[nonsense], "not a valid message").await;
+    assert_rejected(&address, &[frame(&good)[..20].to_vec()], "bytes remaining").await;
+    assert_rejected(&address, &[frame(&good), vec![0xff; 8]], "too long").await;
+    assert_eq!(send_raw(&address, &[]).await, None);
     // A valid stream without messages does no harm either.
-    assert_eq!(say(&address, &[frame(&good), frame(&batch(vec![]))]).await, None);
+    assert_eq!(send_raw(&address, &[frame(&good), frame(&batch(vec![]))]).await, None);
 
     for bytes in [
         &b"GET / HTTP/1.1\r\n\r\n"[..],

@@ -44,7 +44,7 @@ async fn start_gated(directory: &std::path::Path, gate: &Arc<RwLock<()>>) -> (Ha
 
 #[tokio::test]
 #[expect(clippy::await_holding_lock, reason = "only the workers of the store wait for it")]
-async fn bulk_writes_wait_for_each_other_and_small_requests_pass_them() {
+async fn bulk_writes_queue_up_and_small_requests_overtake_them() {
     let directory = tempfile::tempdir().unwrap();
     let gate = Arc::new(RwLock::new(()));
     let (handle, runner) = start_gated(directory.path(), &gate).await;
@@ -66,7 +66,7 @@ async fn bulk_writes_wait_for_each_other_and_small_requests_pass_them() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_long_read_sees_one_instant_while_its_group_goes_on() {
+async fn long_read_sees_a_consistent_view_during_writes() {
     let directory = tempfile::tempdir().unwrap();
     let (handle, runner) = start_gated(directory.path(), &Arc::default()).await;
     write(&handle, 0, 1, b"a").await;

@@ -14,7 +14,7 @@ use super::{reply, row, row_of, start};
 const GROUPS: u16 = 64;
 
 #[tokio::test]
-async fn the_crew_keeps_the_order_of_each_group() {
+async fn thread_pool_preserves_the_order_within_each_group() {
     let directory = tempfile::tempdir().unwrap();
     let (handle, runner) = start(directory.path()).await;
     let threads = Arc::new(Mutex::new(Vec::new()));

@@ -40,7 +40,7 @@ async fn served_row(handle: &Handle, group: u16) -> Bytes {
 }
 
 #[tokio::test]
-async fn a_row_without_its_hash_is_not_served() {
+async fn row_that_does_not_match_the_state_hash_is_not_served() {
     let directory = tempfile::tempdir().unwrap();
     let (handle, runner) = start(directory.path()).await;
     write(&handle, 3, 1, b"a").await;
@@ -60,7 +60,7 @@ async fn a_row_without_its_hash_is_not_served() {
 }
 
 #[tokio::test]
-async fn a_damaged_page_rebuilds_only_its_group_whenever_it_is_found() {
+async fn damaged_page_rebuilds_only_its_group_at_startup_or_runtime() {
     for is_running in [false, true] {
         let directory = tempfile::tempdir().unwrap();
         let (handle, runner) = start(directory.path()).await;

@@ -44,7 +44,7 @@ impl Disk {
     }
 
     /// Fills the disk until at most `bytes` are free.
-    fn fill_but(&self, bytes: u64) {
+    fn fill_leaving(&self, bytes: u64) {
         let mut filler = File::options().create(true).append(true).open(self.filler()).unwrap();
         let full = loop {
             if let Err(error) = filler.write_all(&[1; 4096]) {
@@ -69,7 +69,7 @@ impl Drop for Disk {
 
 /// Writes to some groups and simulates a crash. Returns the inode of the state, so that the caller can later
 /// check whether the state was rebuilt.
-async fn used(directory: &Path) -> u64 {
+async fn populate_and_crash(directory: &Path) -> u64 {
     fs::create_dir_all(directory).unwrap();
     let (handle, runner) = start(directory).await;
     for group in GROUPS {
@@ -102,21 +102,21 @@ async fn assert_as_before(directory: &Path, state: u64) {
 }
 
 #[tokio::test]
-async fn a_full_disk_is_no_damage() {
+async fn full_disk_is_not_treated_as_damage() {
     let folder = tempfile::tempdir().unwrap();
     // On a disk of this size, the ballast is large enough for a new segment in each sled database and for the
     // log's preallocation.
     let disk = Disk::with_size(folder.path(), "size=256m");
     let directory = folder.path().join("store");
-    let state = used(&directory).await;
+    let state = populate_and_crash(&directory).await;
     let ballast = fs::metadata(directory.join("ballast")).unwrap();
     assert!(ballast.len() == 0 && ballast.blocks() > 0, "a copy would contain the ballast: {ballast:?}");
-    disk.fill_but(0);
+    disk.fill_leaving(0);
     assert_as_before(&directory, state).await;
     assert!(!directory.join("ballast").exists());
     // The store now has no ballast, like a store created by an earlier version.
     for kib in [0, 4, 8, 16, 32, 64, 128, 256, 512, 1024, 2048] {
-        disk.fill_but(kib << 10);
+        disk.fill_leaving(kib << 10);
         match spawn(&options(&directory), machine_of, |_| {}) {
             Ok((_, runner)) => runner.stop(),
             Err(error) => assert_refused(&error, &directory, "nothing is lost: free some space"),
@@ -133,7 +133,7 @@ async fn a_full_disk_is_no_damage() {
 
 /// Another program uses up all free space, and then also the space released by the ballast (CS-8, CS-9).
 #[tokio::test]
-async fn a_store_whose_log_finds_no_room_goes_on_in_the_space_of_its_state() {
+async fn state_is_rebuilt_to_free_space_for_the_log() {
     let folder = tempfile::tempdir().unwrap();
     let disk = Disk::mount(folder.path());
     for snapshot_is in ["whole", "damaged", "gone"] {
@@ -158,12 +158,12 @@ async fn a_store_whose_log_finds_no_room_goes_on_in_the_space_of_its_state() {
         // This file simulates pages that sled no longer needs.
         let unneeded = directory.join("state/unneeded");
         fs::write(&unneeded, vec![1; 20 << 20]).unwrap();
-        disk.fill_but(0);
+        disk.fill_leaving(0);
         while directory.join("ballast").exists() {
             handle.status().await;
         }
         assert!(handle.is_almost_full());
-        disk.fill_but(0);
+        disk.fill_leaving(0);
         // Write more than the log has preallocated.
         let mut command = vec![0; 3 << 20];
         ChaCha8Rng::seed_from_u64(1).fill_bytes(&mut command);
@@ -190,12 +190,12 @@ async fn a_store_whose_log_finds_no_room_goes_on_in_the_space_of_its_state() {
 
 /// The damaged state is removed to free space for its replacement.
 #[tokio::test]
-async fn a_damaged_state_is_not_kept_on_a_disk_it_would_fill() {
+async fn damaged_state_is_removed_when_space_is_short() {
     let folder = tempfile::tempdir().unwrap();
     let _disk = Disk::mount(folder.path());
     let directory = folder.path().join("store");
     for (bytes, kept) in [(1 << 20, true), (30 << 20, false)] {
-        used(&directory).await;
+        populate_and_crash(&directory).await;
         fs::write(directory.join("state/0/sled/conf"), vec![0xa5; bytes]).unwrap();
         let (handle, runner) = start(&directory).await;
         assert!(row(&handle, GROUPS[0]).await.starts_with(b"a"));
@@ -205,11 +205,11 @@ async fn a_damaged_state_is_not_kept_on_a_disk_it_would_fill() {
 }
 
 #[tokio::test]
-async fn a_read_only_disk_is_no_damage() {
+async fn read_only_disk_is_not_treated_as_damage() {
     let folder = tempfile::tempdir().unwrap();
     let disk = Disk::mount(folder.path());
     let directory = folder.path().join("store");
-    let state = used(&directory).await;
+    let state = populate_and_crash(&directory).await;
     disk.remount("ro");
     let error = spawn(&options(&directory), machine_of, |_| {}).unwrap_err();
     println!("{error}");
@@ -231,10 +231,10 @@ async fn open() {
 }
 
 #[tokio::test]
-async fn too_many_open_files_are_no_damage() {
+async fn too_many_open_files_is_not_treated_as_damage() {
     let folder = tempfile::tempdir().unwrap();
     let directory = folder.path().join("store");
-    let state = used(&directory).await;
+    let state = populate_and_crash(&directory).await;
     let mut refused = 0;
     let mut opened = 0;
     for limit in (8..64).step_by(2) {
@@ -262,9 +262,9 @@ async fn too_many_open_files_are_no_damage() {
 
 /// Simulates a bad disk block under the state, while the log is intact.
 #[tokio::test]
-async fn a_state_that_cannot_be_read_is_made_again() {
+async fn unreadable_state_is_rebuilt() {
     let directory = tempfile::tempdir().unwrap();
-    let before = used(directory.path()).await;
+    let before = populate_and_crash(directory.path()).await;
     // Opening a pseudo-terminal that is still locked fails with an I/O error.
     let terminal = File::options().read(true).write(true).open("/dev/ptmx").unwrap();
     let info = fs::read_to_string(format!("/proc/self/fdinfo/{}", terminal.as_raw_fd())).unwrap();

@@ -3,14 +3,14 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use eggs_backup::{Drill, Drilled, Progress};
+use eggs_backup::{DrillOptions, DrillOutcome, RestoreProgress};
 use eggs_proto::BlockServiceId;
 use eggs_trees::times;
 use serde::Serialize;
 use tokio_util::sync::CancellationToken;
 
 use crate::args::{JsonFlag, SecretArgs};
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::failure::Outcome;
 use crate::output::{Out, count, json_time, size};
 use crate::{interrupt, restoring};
@@ -53,7 +53,7 @@ struct JsonDrilled<'a> {
 }
 
 impl BackupVerify {
-    pub async fn run(self, context: &Context) -> Outcome {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let client = context.daemon(&self.secret).await?;
         let place = match &self.place {
             Some(typed) => {
@@ -61,12 +61,15 @@ impl BackupVerify {
             }
             None => None,
         };
-        let drill =
-            Drill { place, read_share: self.read, scratch: self.scratch.unwrap_or_else(default_scratch) };
-        let progress = Progress::default();
+        let drill = DrillOptions {
+            place,
+            read_share: self.read,
+            scratch: self.scratch.unwrap_or_else(default_scratch),
+        };
+        let progress = RestoreProgress::default();
         let stop = CancellationToken::new();
         let running =
-            async { Ok(restoring::showing(&progress, drill.run(&client, &progress, &stop)).await?) };
+            async { Ok(restoring::with_progress(&progress, drill.run(&client, &progress, &stop)).await?) };
         let all = interrupt::stopping(&stop, running).await?;
         let out = &context.out;
         if all.iter().any(|drilled| !drilled.problems.is_empty()) {
@@ -94,8 +97,8 @@ fn default_scratch() -> PathBuf {
     }
 }
 
-fn print(out: &Out, drilled: &Drilled) -> Outcome {
-    let Drilled { place, cut, files, directories, spans, problems, .. } = drilled;
+fn print(out: &Out, drilled: &DrillOutcome) -> Outcome {
+    let DrillOutcome { place, cut, files, directories, spans, problems, .. } = drilled;
     if !problems.is_empty() {
         return problems.iter().try_for_each(|problem| out.line(format_args!("{place}: failed: {problem}")));
     }
@@ -109,7 +112,7 @@ fn print(out: &Out, drilled: &Drilled) -> Outcome {
     ))
 }
 
-fn json(drilled: &Drilled) -> JsonDrilled<'_> {
+fn json(drilled: &DrillOutcome) -> JsonDrilled<'_> {
     JsonDrilled {
         place: &drilled.place,
         block_service: drilled.id.to_string(),

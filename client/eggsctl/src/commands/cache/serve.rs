@@ -9,8 +9,8 @@ use eggs_daemon::args::{CommonArgs, HostArgs, advertised_address, listen_address
 use eggs_trees::{About, sizes};
 
 use crate::cache::{CacheArgs, CacheDir, PeerArgs, period};
-use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::context::CommandContext;
+use crate::failure::{CommandFailure, Outcome};
 
 /// Serve this host's cache to peers, and files over HTTP
 ///
@@ -22,7 +22,7 @@ use crate::failure::{Failure, Outcome};
 /// API accepts requests from the local user who runs the server and, over TLS, from programs that present the
 /// token from `eggsctl cache token`.
 #[derive(Debug, Args)]
-pub struct Serve {
+pub struct CacheServeArgs {
     /// Address and port to listen on; port 0 picks a free one
     #[arg(long, env = "EGGS_CACHE_LISTEN", value_name = "ADDR:PORT", default_value = "127.0.0.1:5006", value_parser = listen_address)]
     listen: SocketAddr,
@@ -50,20 +50,21 @@ pub struct Serve {
 /// The token is valid for all servers with this login, until the login is revoked. Keep it as secret as the
 /// login.
 #[derive(Debug, Args)]
-pub struct Token {
+pub struct CacheTokenArgs {
     /// Print the certificate that identifies these servers instead, for example for `curl --cacert`
     #[arg(long)]
     certificate: bool,
 }
 
-impl Serve {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl CacheServeArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let stop = eggs_daemon::signal::shutdown().about("signals")?;
         crate::logs::start(context.global.verbose.max(1));
         eggs_daemon::logging::abort_on_panic();
         eggs_daemon::descriptors::raise_limit();
-        let listener =
-            eggs_daemon::server::bind(self.listen).await.map_err(|error| Failure::refused("", error))?;
+        let listener = eggs_daemon::server::bind(self.listen)
+            .await
+            .map_err(|error| CommandFailure::refused("", error))?;
         let bound = listener.local_addr().about("--listen")?;
         let common = CommonArgs {
             config: None,
@@ -72,7 +73,8 @@ impl Serve {
             listen: bound,
             advertise: self.advertise,
         };
-        let advertised = common.advertised(bound, &context.global.shuckle()).await.map_err(Failure::Usage)?;
+        let advertised =
+            common.advertised(bound, &context.global.shuckle()).await.map_err(CommandFailure::Usage)?;
         let directory = self.directory.path();
         let own = Cache::open(&directory, self.cache.settings()).about(directory.display())?;
         let mut settings = CacheSettings::default();
@@ -85,7 +87,7 @@ impl Serve {
         context.use_cache(own.clone());
         context.use_peers(&self.peers);
         let client = context.client().await?.clone();
-        let host = self.host.name().map_err(Failure::Usage)?;
+        let host = self.host.name().map_err(CommandFailure::Usage)?;
         let out = &*context.out;
         let ready = || {
             let _ = out.line(format_args!("serving the cache at {bound}")).and_then(|()| out.flush());
@@ -97,8 +99,8 @@ impl Serve {
     }
 }
 
-impl Token {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl CacheTokenArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let access = eggs_cache::Access::of(context.client().await?).await?;
         context.out.line(if self.certificate { access.certificate } else { access.token })
     }

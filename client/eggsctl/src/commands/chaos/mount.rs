@@ -10,9 +10,9 @@ use eggs_chaos::{LogPlace, MountOptions, Source, parse_client};
 use eggs_trees::About;
 
 use super::knobs::{KnobArgs, without_empty_variable};
-use super::{refused, signals, tell, variable, warn};
-use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use super::{print_line, refused, signals, variable, warn};
+use crate::context::CommandContext;
+use crate::failure::{CommandFailure, Outcome};
 use crate::output::complain;
 
 /// Mount a directory as one client of a network filesystem
@@ -21,9 +21,9 @@ use crate::output::complain;
 /// answer with its reason, and unmounts when it exits.
 #[derive(Debug, Args)]
 #[command(mut_args(without_empty_variable))]
-pub struct Mount {
+pub struct ChaosMountArgs {
     #[command(flatten)]
-    backing: Serve,
+    backing: ChaosServeArgs,
     /// An empty directory
     #[arg(value_name = "MOUNTPOINT")]
     mountpoint: PathBuf,
@@ -55,7 +55,7 @@ pub struct Mount {
 
 // The backing is the only argument that a mount's server gets.
 #[derive(Debug, Args)]
-pub struct Serve {
+pub struct ChaosServeArgs {
     /// The directory that contains the files
     #[arg(value_name = "BACKING")]
     path: PathBuf,
@@ -64,8 +64,8 @@ pub struct Serve {
     cluster: bool,
 }
 
-impl Mount {
-    pub async fn run(self, context: &Context) -> Outcome {
+impl ChaosMountArgs {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let backing = self.backing.checked(context).await?;
         let log_dir = self.log_dir.or_else(|| variable("LOG_DIR"));
         let options = MountOptions {
@@ -91,7 +91,7 @@ impl Mount {
         let joined = &connection.joined;
         let backing = backing.path.display();
         let mountpoint = options.mountpoint.display();
-        tell(
+        print_line(
             context,
             format!(
                 "mounted {backing} at {mountpoint} as {}, by process {}\n  {}",
@@ -108,8 +108,8 @@ impl Mount {
     }
 }
 
-impl Serve {
-    pub fn run(self, context: &Context) -> Outcome {
+impl ChaosServeArgs {
+    pub fn run(self, context: &CommandContext) -> Outcome {
         let stop = signals()?;
         self.with_source(context, |source| eggs_chaos::serve(source, &|| stop.is_cancelled()))
             .map_err(refused)
@@ -117,20 +117,20 @@ impl Serve {
 
     /// Validates the backing and makes its path absolute, so that it works from another working directory. A
     /// cluster is contacted here, where its errors can still be distinguished.
-    async fn checked(&self, context: &Context) -> Outcome<Serve> {
+    async fn checked(&self, context: &CommandContext) -> Outcome<ChaosServeArgs> {
         let shown = self.path.display();
         if self.cluster {
             if !self.path.is_absolute() {
-                return Err(Failure::Usage(format!("{shown}: paths in the cluster are absolute")));
+                return Err(CommandFailure::Usage(format!("{shown}: paths in the cluster are absolute")));
             }
             let path = self.path.as_os_str().as_bytes();
             context.client().await?.directory(path).await.about(&shown)?;
         }
         let path = std::path::absolute(&self.path).about(&shown)?;
-        Ok(Serve { path: path.components().collect(), cluster: self.cluster })
+        Ok(ChaosServeArgs { path: path.components().collect(), cluster: self.cluster })
     }
 
-    fn with_source<T>(&self, context: &Context, work: impl FnOnce(&Source<'_>) -> T) -> T {
+    fn with_source<T>(&self, context: &CommandContext, work: impl FnOnce(&Source<'_>) -> T) -> T {
         if !self.cluster {
             return work(&Source::Folder(&self.path));
         }
@@ -148,7 +148,7 @@ impl Serve {
 }
 
 /// Returns a command that runs this program again as `eggsctl`, whatever its file is called.
-fn eggsctl(context: &Context, words: &[&str], needs_cluster: bool) -> Command {
+fn eggsctl(context: &CommandContext, words: &[&str], needs_cluster: bool) -> Command {
     let mut command = Command::new(std::env::current_exe().unwrap_or_else(|_| "/proc/self/exe".into()));
     command.arg0("eggsctl").args(words);
     if needs_cluster {

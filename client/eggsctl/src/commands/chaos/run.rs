@@ -12,9 +12,9 @@ use eggs_daemon::CancellationToken;
 use eggs_trees::path::quoted;
 
 use super::knobs::{KnobArgs, without_empty_variable};
-use super::{INTERRUPTED, signals, tell, warn};
-use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use super::{INTERRUPTED, print_line, signals, warn};
+use crate::context::CommandContext;
+use crate::failure::{CommandFailure, Outcome};
 use crate::output::{complain, count};
 
 /// Default timeout of a run. It is longer than NFS caches anything, so that a command can wait for caches to
@@ -35,7 +35,7 @@ const PROGRESS_EVERY: u64 = 25;
 /// too.
 #[derive(Debug, Args)]
 #[command(mut_args(without_empty_variable))]
-pub struct Run {
+pub struct ChaosRunArgs {
     /// Number of mounts, each a separate client
     #[arg(long, value_name = "N", default_value_t = 2, value_parser = value_parser!(u8).range(1..=CLIENTS_MAX as i64))]
     clients: u8,
@@ -62,8 +62,8 @@ pub struct Run {
     knobs: KnobArgs,
 }
 
-impl Run {
-    pub fn run(self, context: &Context) -> Outcome {
+impl ChaosRunArgs {
+    pub fn run(self, context: &CommandContext) -> Outcome {
         let hunt = Hunt {
             command: self.command,
             knobs: self.knobs.into(),
@@ -80,11 +80,13 @@ impl Run {
         match outcome.map_err(|error| trouble(&error, &stop))? {
             eggs_chaos::Outcome::Broken { verdict, output } => {
                 output.lines().for_each(|line| complain(&format!("  | {line}")));
-                Err(Failure::Usage(format!("the command {verdict} on a plain mirror, without any chaos")))
+                Err(CommandFailure::Usage(format!(
+                    "the command {verdict} on a plain mirror, without any chaos"
+                )))
             }
             eggs_chaos::Outcome::Nothing { stale } => {
                 let answers = count(stale, "stale or failed answer", "stale or failed answers");
-                tell(context, format!("nothing found: {} passed, with {answers}", seeds(hunt.seeds)));
+                print_line(context, format!("nothing found: {} passed, with {answers}", seeds(hunt.seeds)));
                 if stale == 0 {
                     warn(
                         "no answer was stale or failed: the command is careful, or it shares no files between its mounts",
@@ -94,7 +96,7 @@ impl Run {
             }
             eggs_chaos::Outcome::Found(finding) => {
                 print(context, &finding, &hunt.command);
-                Err(Failure::Reported)
+                Err(CommandFailure::Reported)
             }
         }
     }
@@ -108,47 +110,56 @@ fn seeds(number: u64) -> String {
     count(number, "seed", "seeds")
 }
 
-fn report(context: &Context, hunt: &Hunt, event: Event<'_>) {
+fn report(context: &CommandContext, hunt: &Hunt, event: Event<'_>) {
     match event {
         Event::MirrorPassed => {
-            tell(context, format!("passes on a plain mirror; trying {}: {}", seeds(hunt.seeds), hunt.knobs));
+            print_line(
+                context,
+                format!("passes on a plain mirror; trying {}: {}", seeds(hunt.seeds), hunt.knobs),
+            );
         }
         Event::Passed { seed } => {
             let passed = seed.wrapping_sub(hunt.knobs.seed) + 1;
             if passed.is_multiple_of(PROGRESS_EVERY) && passed < hunt.seeds {
-                tell(context, format!("{passed} seeds passed"));
+                print_line(context, format!("{passed} seeds passed"));
             }
         }
         Event::Failed { seed, verdict, causes, output } => {
-            tell(context, format!("seed {seed}: the command {verdict}"));
-            output.lines().for_each(|line| tell(context, format!("  | {line}")));
+            print_line(context, format!("seed {seed}: the command {verdict}"));
+            output.lines().for_each(|line| print_line(context, format!("  | {line}")));
             if causes > 1 && hunt.shrinks {
-                tell(context, format!("shrinking {causes} stale or failed answers"));
+                print_line(context, format!("shrinking {causes} stale or failed answers"));
             }
         }
     }
 }
 
-fn print(context: &Context, finding: &Finding, command: &[OsString]) {
+fn print(context: &CommandContext, finding: &Finding, command: &[OsString]) {
     let headline = match (finding.answers.is_empty(), finding.is_smallest) {
         _ if finding.replays_failed.is_none() => "its trace is too long to be shrunk or replayed",
         (true, _) => "it fails without any stale answer, so it can fail on a disk too",
         (false, true) => "it fails because of:",
         (false, false) => "it fails with these answers, not all of which may matter:",
     };
-    tell(context, headline);
-    finding.answers.iter().take(ANSWERS_SHOWN).for_each(|answer| tell(context, format!("  {answer}")));
+    print_line(context, headline);
+    finding.answers.iter().take(ANSWERS_SHOWN).for_each(|answer| print_line(context, format!("  {answer}")));
     if finding.answers.len() > ANSWERS_SHOWN {
-        tell(context, format!("  and {} more, which the trace has", finding.answers.len() - ANSWERS_SHOWN));
+        print_line(
+            context,
+            format!("  and {} more, which the trace has", finding.answers.len() - ANSWERS_SHOWN),
+        );
     }
     let backing = finding.backing.display();
     let trace = &finding.trace;
     let Some(replays_failed) = finding.replays_failed else {
-        return tell(context, format!("the files are in {backing}, and the trace is {}", trace.display()));
+        return print_line(
+            context,
+            format!("the files are in {backing}, and the trace is {}", trace.display()),
+        );
     };
-    tell(context, format!("{replays_failed} of {REPLAYS} replays failed; the files are in {backing}"));
+    print_line(context, format!("{replays_failed} of {REPLAYS} replays failed; the files are in {backing}"));
     let words = command.iter().map(|word| quoted(word.as_bytes())).collect::<Vec<_>>().join(" ");
-    tell(context, format!("eggsctl chaos replay {} -- {words}", quoted(trace.as_os_str().as_bytes())));
+    print_line(context, format!("eggsctl chaos replay {} -- {words}", quoted(trace.as_os_str().as_bytes())));
 }
 
 /// Run a command again, following a recorded trace
@@ -158,7 +169,7 @@ fn print(context: &Context, finding: &Finding, command: &[OsString]) {
 ///
 /// Exit codes: 0 the command has passed; 1 it has failed; 2 wrong usage.
 #[derive(Debug, Args)]
-pub struct Replay {
+pub struct ChaosReplayArgs {
     /// A trace from `chaos run` or `chaos mount --trace`
     #[arg(value_name = "TRACE")]
     trace: PathBuf,
@@ -170,8 +181,8 @@ pub struct Replay {
     command: Vec<OsString>,
 }
 
-impl Replay {
-    pub fn run(self, context: &Context) -> Outcome {
+impl ChaosReplayArgs {
+    pub fn run(self, context: &CommandContext) -> Outcome {
         let stop = signals()?;
         let timeout = context.global.typed_timeout;
         let ending = eggs_chaos::replay(
@@ -190,16 +201,16 @@ impl Replay {
         } else {
             "in the order of the trace"
         };
-        tell(context, format!("the command {}, {how}", ending.verdict));
-        if ending.verdict == Verdict::Passed { Ok(()) } else { Err(Failure::Reported) }
+        print_line(context, format!("the command {}, {how}", ending.verdict));
+        if ending.verdict == Verdict::Passed { Ok(()) } else { Err(CommandFailure::Reported) }
     }
 }
 
-fn trouble(error: &eggs_chaos::Error, stop: &CancellationToken) -> Failure {
-    let failure = Failure::Usage(error.to_string());
+fn trouble(error: &eggs_chaos::Error, stop: &CancellationToken) -> CommandFailure {
+    let failure = CommandFailure::Usage(error.to_string());
     if !stop.is_cancelled() {
         return failure;
     }
     failure.print("chaos");
-    Failure::Ended(INTERRUPTED)
+    CommandFailure::Ended(INTERRUPTED)
 }

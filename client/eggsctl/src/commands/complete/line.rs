@@ -166,11 +166,11 @@ mod tests {
     use clap::CommandFactory as _;
 
     use super::*;
-    use crate::command_line::Cli;
+    use crate::command_line::EggsctlCli;
     use eggs_trees::ClusterPath;
 
     fn root() -> Command {
-        let mut root = Cli::command();
+        let mut root = EggsctlCli::command();
         root.build();
         root
     }

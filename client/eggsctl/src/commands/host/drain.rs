@@ -7,8 +7,8 @@ use eggs_trees::About;
 use serde::Serialize;
 
 use crate::args::{JsonFlag, SecretArgs};
-use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::context::CommandContext;
+use crate::failure::{CommandFailure, Outcome};
 use crate::output::count;
 use crate::prompt::accept_risks;
 use crate::tables;
@@ -56,14 +56,14 @@ struct JsonDrain<'a> {
 }
 
 impl Drain {
-    pub async fn run(self, context: &Context) -> Outcome {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let client = context.admin(&self.secret).await?;
         if !self.undo {
             let map = client.cluster_map().await.about(&self.host)?;
             let policies = root_policies(client, &map).await;
             let change = drain_risks(&map, &policies, &self.host, self.disks);
             if let Some(why) = &change.refusal {
-                return Err(Failure::refused(&self.host, why));
+                return Err(CommandFailure::refused(&self.host, why));
             }
             accept_risks(&change.risks(), self.yes || self.json.json).await?;
         }

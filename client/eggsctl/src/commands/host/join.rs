@@ -11,14 +11,14 @@ use eggs_setup::{Disk, Host, Joined};
 use eggs_trees::path::quoted;
 
 use crate::args::SecretArgs;
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::failure::Outcome;
 use crate::output::{complain, count};
 use crate::prompt;
 use crate::tables::{self, close_advice};
 
 #[derive(Debug, Args)]
-struct Machine {
+struct MachineArgs {
     /// The directory of a disk, ideally the mount point of a dedicated file system, as in /disks/0 or
     /// /disks/0:HDD. Can be repeated, or followed by several disks. The default class is FLASH
     #[arg(long, value_name = "PATH[:CLASS]", required = true, num_args = 1..)]
@@ -36,14 +36,14 @@ struct Machine {
 }
 
 #[derive(Debug, Args)]
-struct Named {
+struct HostNameArg {
     /// The name of this host in the cluster [default: the system's host name]
     #[arg(long, value_name = "NAME", value_parser = host_name)]
     name: Option<String>,
 }
 
 #[derive(Debug, Args)]
-struct Invited {
+struct InvitationArg {
     /// The invitation line printed by `eggsctl host init` or `host invite`. If omitted, it is read from
     /// standard input, which keeps it out of your shell's history
     #[arg(value_name = "LINE")]
@@ -53,9 +53,9 @@ struct Invited {
 #[derive(Debug, Args)]
 pub struct HostInit {
     #[command(flatten)]
-    machine: Machine,
+    machine: MachineArgs,
     #[command(flatten)]
-    named: Named,
+    named: HostNameArg,
     /// How many hosts have a copy of all metadata: 1, 3 or 5. The cluster becomes available once it has that
     /// many hosts. The number can be raised later, but not lowered
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = crate::args::replicas)]
@@ -72,11 +72,11 @@ pub struct HostInvite {
 #[command(mut_arg("disk", |disk| disk.required(false).required_unless_present("secret_file")))]
 pub struct HostJoin {
     #[command(flatten)]
-    invited: Invited,
+    invited: InvitationArg,
     #[command(flatten)]
-    machine: Machine,
+    machine: MachineArgs,
     #[command(flatten)]
-    named: Named,
+    named: HostNameArg,
     /// Only write the cluster's secret to this new file, for services that you set up yourself
     #[arg(long, value_name = "FILE", conflicts_with_all = ["Machine", "Named"])]
     secret_file: Option<PathBuf>,
@@ -88,12 +88,12 @@ pub struct HostReplace {
     #[arg(value_name = "NAME", value_parser = host_name)]
     name: String,
     #[command(flatten)]
-    invited: Invited,
+    invited: InvitationArg,
     #[command(flatten)]
-    machine: Machine,
+    machine: MachineArgs,
 }
 
-impl Machine {
+impl MachineArgs {
     fn host(&self, name: Option<String>) -> Host {
         tables::name_missing(&self.disk);
         let mut host = Host::default();
@@ -103,7 +103,7 @@ impl Machine {
     }
 }
 
-impl Invited {
+impl InvitationArg {
     async fn read(self) -> Outcome<Invitation> {
         let line = match self.line {
             Some(line) => line,
@@ -117,7 +117,7 @@ impl Invited {
 }
 
 impl HostInit {
-    pub async fn run(self, context: &Context) -> Outcome {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let host = self.machine.host(self.named.name);
         if self.machine.dry_run {
             return context.out.line(host.plan_init(self.replicas)?);
@@ -128,7 +128,7 @@ impl HostInit {
 }
 
 impl HostInvite {
-    pub async fn run(self, context: &Context) -> Outcome {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let client = context.admin(&self.secret).await?;
         let invitation = client.invite_host().await?;
         context.out.line(invitation.to_line())?;
@@ -146,12 +146,12 @@ impl HostInvite {
 }
 
 impl HostJoin {
-    pub async fn run(self, context: &Context) -> Outcome {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let (invitation, host) = (self.invited.read().await?, self.machine.host(self.named.name));
         if let Some(path) = &self.secret_file {
             let timeout = context.global.timeout();
             let accepting = eggs_setup::accept(&invitation, path, timeout);
-            let cluster = context.patiently(&invitation.addresses, timeout, accepting).await?;
+            let cluster = context.with_waiting_message(&invitation.addresses, timeout, accepting).await?;
             return context.out.line(next_steps(&cluster.to_string(), path, &invitation.addresses));
         }
         if self.machine.dry_run {
@@ -163,7 +163,7 @@ impl HostJoin {
 }
 
 impl HostReplace {
-    pub async fn run(self, context: &Context) -> Outcome {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let (invitation, host) = (self.invited.read().await?, self.machine.host(Some(self.name.clone())));
         if self.machine.dry_run {
             context.out.line(host.plan_join(&invitation)?)?;

@@ -6,8 +6,8 @@ use eggs_report::{BeforeRemoval, heard_map, obstacle_to_stop};
 use serde::Serialize;
 
 use crate::args::JsonFlag;
-use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::context::CommandContext;
+use crate::failure::{CommandFailure, Outcome};
 use crate::tables;
 
 /// Exit with 0 if a host may be stopped now, for example for a restart
@@ -41,7 +41,7 @@ pub struct MayRemove {
 }
 
 #[derive(Debug, Serialize)]
-struct Verdict<'a> {
+struct JsonHostCheck<'a> {
     host: &'a str,
     may: bool,
     /// The reason why the host must not be stopped or removed. Null if `may` is true.
@@ -50,11 +50,11 @@ struct Verdict<'a> {
 }
 
 impl MayStop {
-    pub async fn run(self, context: &Context) -> Outcome {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let client = context.client().await?;
         let host = &self.host;
         if !is_known(&heard_map(client).await?, host) {
-            return Err(Failure::Usage(format!("{host}: no such host; `eggsctl host ls` lists them")));
+            return Err(CommandFailure::Usage(format!("{host}: no such host; `eggsctl host ls` lists them")));
         }
         let obstacle = if self.wait {
             match tables::wait(context, client).until_may_stop(host).await {
@@ -71,7 +71,7 @@ impl MayStop {
             crate::stderr::warn(&cost);
         }
         if self.json.json {
-            return context.out.json(&Verdict {
+            return context.out.json(&JsonHostCheck {
                 host,
                 may: obstacle.is_none(),
                 why_not: obstacle.as_ref().map(Obstacle::to_string),
@@ -86,7 +86,7 @@ impl MayStop {
 }
 
 impl MayRemove {
-    pub async fn run(self, context: &Context) -> Outcome {
+    pub async fn run(self, context: &CommandContext) -> Outcome {
         let map = heard_map(context.client().await?).await?;
         let mut verdicts = Vec::new();
         for host in &self.hosts {
@@ -104,7 +104,7 @@ impl MayRemove {
                 })?;
             }
             let (why_not, next_step) = left.map(|left| (left.what, left.command)).unzip();
-            verdicts.push(Verdict { host, may: why_not.is_none(), why_not, next_step });
+            verdicts.push(JsonHostCheck { host, may: why_not.is_none(), why_not, next_step });
         }
         if self.json.json { context.out.json(&verdicts) } else { Ok(()) }
     }

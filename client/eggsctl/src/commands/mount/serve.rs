@@ -14,9 +14,9 @@ use eggs_trees::path::quoted;
 use eggs_trees::posix_words;
 use eggs_trees::times::Typed;
 
-use super::{INTERRUPTED, Locks, Mount, Process, When};
-use crate::context::{Context, failure};
-use crate::failure::{Failure, Outcome};
+use super::{DurabilityMode, INTERRUPTED, LockScope, MountArgs, MountProcessRole};
+use crate::context::{CommandContext, failure};
+use crate::failure::{CommandFailure, Outcome};
 use crate::logs::leave_terminal;
 
 const CACHE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -45,27 +45,27 @@ fn read_time(text: &str, now: Time) -> Option<Time> {
 
 /// Converts a connection error, adding a hint if `EGGS_SECRET_FILE` is set. Other commands accept the secret
 /// in place of a login, so users expect a mount to accept it too.
-fn not_connected(error: ClientError) -> Failure {
+fn not_connected(error: ClientError) -> CommandFailure {
     let has_secret = std::env::var_os("EGGS_SECRET_FILE").is_some_and(|file| !file.is_empty());
     let is_denied = error.refusal() == Some(Refusal::PermissionDenied);
-    match Failure::from(error) {
-        Failure::Refused { subject, reason } if has_secret && is_denied => {
-            Failure::refused(subject, format!("{reason}; a mount does not use EGGS_SECRET_FILE"))
+    match CommandFailure::from(error) {
+        CommandFailure::Refused { subject, reason } if has_secret && is_denied => {
+            CommandFailure::refused(subject, format!("{reason}; a mount does not use EGGS_SECRET_FILE"))
         }
         failure => failure,
     }
 }
 
-impl Mount {
+impl MountArgs {
     /// Connects to the cluster. Retries for the grace time, like all calls of the mount, or for `--timeout`
     /// if that is shorter.
-    async fn connect(&self, context: &Context, shuckle: &[String]) -> Result<Client, ClientError> {
+    async fn connect(&self, context: &CommandContext, shuckle: &[String]) -> Result<Client, ClientError> {
         let connecting = Client::builder().addresses(shuckle).timeout(self.grace).connect();
         let Some(timeout) = context.global.typed_timeout.filter(|typed| *typed < self.grace) else {
-            return context.patiently(shuckle, self.grace, connecting).await;
+            return context.with_waiting_message(shuckle, self.grace, connecting).await;
         };
         let connecting = tokio::time::timeout(timeout, connecting);
-        context.patiently(shuckle, timeout, connecting).await.unwrap_or_else(|_| {
+        context.with_waiting_message(shuckle, timeout, connecting).await.unwrap_or_else(|_| {
             let tried = format!("no answer from {}", shuckle.join(", "));
             Err(ClientError::Unreachable { tried, after: timeout })
         })
@@ -109,7 +109,7 @@ impl Mount {
     /// Serves the mount until it is unmounted. `log` is the log file if this is a background process.
     pub(super) async fn serve(
         &self,
-        context: &Context,
+        context: &CommandContext,
         stop: &CancellationToken,
         log: Option<&Path>,
     ) -> Outcome {
@@ -118,7 +118,7 @@ impl Mount {
         eggs_daemon::descriptors::raise_limit();
         let manager = match self.process {
             None => ServiceManager::systemd(),
-            Some(Process::Kept) => ServiceManager::keeper(),
+            Some(MountProcessRole::Kept) => ServiceManager::keeper(),
             Some(_) => ServiceManager::supervisor(self.grace),
         };
         let pending =
@@ -128,7 +128,7 @@ impl Mount {
         let shuckle = context.global.shuckle();
         let client = tokio::select! {
             client = self.connect(context, &shuckle) => client.map_err(not_connected)?,
-            () = stop.cancelled() => return Err(Failure::refused(mountpoint.display(), INTERRUPTED)),
+            () = stop.cancelled() => return Err(CommandFailure::refused(mountpoint.display(), INTERRUPTED)),
             () = pending.unmounted() => return Ok(()),
         };
         // Metrics are still served after `stop`, while the mount flushes written data.
@@ -137,7 +137,7 @@ impl Mount {
         match self.serve_metrics(client.clone(), pending.health(), metrics.clone()).await {
             // After a restart, programs are waiting for this process, so continue without metrics.
             Err(error) if pending.is_restart() => tracing::warn!(%error, "metrics are not served"),
-            served => served.map_err(|error| Failure::refused("--metrics", error))?,
+            served => served.map_err(|error| CommandFailure::refused("--metrics", error))?,
         }
         if let Some(most) = self.max_requests {
             client.limit_requests(most);
@@ -171,7 +171,7 @@ impl Mount {
             read_time,
         };
         let ready = || {
-            if let Err(error) = say_ready(&options.source, &mountpoint, log) {
+            if let Err(error) = announce_ready(&options.source, &mountpoint, log) {
                 tracing::warn!(%error, "cannot detach from the terminal");
             }
             eggs_daemon::systemd::ready();
@@ -182,27 +182,27 @@ impl Mount {
         more.nfs = self.nfs;
         more.suid = self.suid;
         more.dev = self.dev;
-        more.durable = if self.durable == When::Fsync { Durable::AtSync } else { Durable::AtOnce };
-        (more.host_locks, more.lock_lifetime) = (self.locks == Locks::Host, Some(self.lock_ttl));
+        more.durable = if self.durable == DurabilityMode::Fsync { Durable::AtSync } else { Durable::AtOnce };
+        (more.host_locks, more.lock_lifetime) = (self.locks == LockScope::Host, Some(self.lock_ttl));
         let served = eggs_mount::serve_at(client, pending, (&options, more), stop, &ready).await;
         eggs_daemon::systemd::stopping();
         served.map_err(|error| match error {
             ServeError::Cluster(error) => failure(&self.path, error),
-            ServeError::Kernel(error) => Failure::refused(mountpoint.display(), posix_words(&error)),
+            ServeError::Kernel(error) => CommandFailure::refused(mountpoint.display(), posix_words(&error)),
             ServeError::Stage(error) => {
                 let reason = format!("cannot be used as the cache directory: {}", posix_words(&error));
-                Failure::refused(cache_dir.display(), reason)
+                CommandFailure::refused(cache_dir.display(), reason)
             }
-            ServeError::CutOff => Failure::refused(mountpoint.display(), error),
+            ServeError::CutOff => CommandFailure::refused(mountpoint.display(), error),
             ServeError::Lost(_) => {
-                Failure::refused(mountpoint.display(), error).print(context.out.command);
-                Failure::Ended(eggs_mount::LOST)
+                CommandFailure::refused(mountpoint.display(), error).print(context.out.command);
+                CommandFailure::Ended(eggs_mount::LOST)
             }
         })
     }
 }
 
-fn say_ready(source: &str, mountpoint: &Path, log: Option<&Path>) -> io::Result<()> {
+fn announce_ready(source: &str, mountpoint: &Path, log: Option<&Path>) -> io::Result<()> {
     let mut out = io::stdout().lock();
     let place = mountpoint.display().to_string();
     writeln!(out, "mounted {source} at {place}\n  stop  eggsctl umount {}", quoted(&place))?;

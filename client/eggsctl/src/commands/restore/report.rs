@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use eggs_backup::{PACKAGED_DATA, Plan};
+use eggs_backup::{PACKAGED_DATA, RestorePlan};
 use eggs_proto::Time;
 use eggs_proto::limits::{CLASS_FLASH, CLOCK_AHEAD_MAX};
 use eggs_proto::policy::class_name;
@@ -60,7 +60,7 @@ struct JsonMissing {
     path: String,
 }
 
-pub(super) fn json(plan: &Plan, cloud: &eggs_cloud::Settings, restored: bool) -> JsonRestore {
+pub(super) fn json(plan: &RestorePlan, cloud: &eggs_cloud::Settings, restored: bool) -> JsonRestore {
     let text = |path: &Path| path.display().to_string();
     let missing = |disk: &Disk| JsonMissing {
         block_service: disk.id.to_string(),
@@ -95,7 +95,7 @@ pub(super) fn json(plan: &Plan, cloud: &eggs_cloud::Settings, restored: bool) ->
 }
 
 /// Describes the backup that was found and the changes that the restore will make.
-pub(super) fn plan(plan: &Plan, now: Time) -> String {
+pub(super) fn plan(plan: &RestorePlan, now: Time) -> String {
     let mut lines = plan.notes.iter().map(|note| ("note", note.to_string())).collect::<Vec<_>>();
     let age = match plan.cut.since(now) {
         ahead if ahead > CLOCK_AHEAD_MAX => {
@@ -124,7 +124,7 @@ pub(super) fn plan(plan: &Plan, now: Time) -> String {
     lines.into_iter().map(|(label, words)| format!("{label:<10} {words}")).collect::<Vec<_>>().join("\n")
 }
 
-pub(super) fn next_steps(plan: &Plan, cloud: &eggs_cloud::Settings) -> String {
+pub(super) fn next_steps(plan: &RestorePlan, cloud: &eggs_cloud::Settings) -> String {
     let mut text = format!("\nRestored the cluster as of {}.", local(plan.cut));
     if let Some(words) = completeness(plan) {
         text.push_str(&format!(" Its contents are {words}."));
@@ -141,7 +141,7 @@ fn local(time: Time) -> String {
 }
 
 /// Describes up to when the bucket has all file contents. Returns `None` unless the backup is from a bucket.
-fn completeness(plan: &Plan) -> Option<String> {
+fn completeness(plan: &RestorePlan) -> Option<String> {
     let words = match plan.complete_at {
         Some(instant) => format!("complete in the bucket up to {}", local(instant)),
         None => "not complete in the bucket, which was still being filled".to_owned(),
@@ -149,7 +149,7 @@ fn completeness(plan: &Plan) -> Option<String> {
     plan.buckets.contains(&plan.place).then_some(words)
 }
 
-fn readability(plan: &Plan) -> String {
+fn readability(plan: &RestorePlan) -> String {
     let at_least = if plan.unreadable.may_be_more { "at least " } else { "" };
     match plan.unreadable.files {
         0 if !plan.unreadable.may_be_more && !plan.is_promised => {
@@ -163,7 +163,7 @@ fn readability(plan: &Plan) -> String {
     }
 }
 
-fn users(plan: &Plan) -> String {
+fn users(plan: &RestorePlan) -> String {
     let names = plan.contents.users.iter().map(|user| user.name.as_str()).collect::<Vec<_>>();
     if names.is_empty() {
         "none".to_owned()
@@ -175,7 +175,7 @@ fn users(plan: &Plan) -> String {
     }
 }
 
-fn other_contents(plan: &Plan) -> Option<String> {
+fn other_contents(plan: &RestorePlan) -> Option<String> {
     counts([
         (plan.contents.grants, "grant", "grants"),
         (plan.contents.access_keys as u64, "access key", "access keys"),
@@ -185,7 +185,7 @@ fn other_contents(plan: &Plan) -> Option<String> {
     ])
 }
 
-fn secret(plan: &Plan) -> String {
+fn secret(plan: &RestorePlan) -> String {
     match &plan.secret {
         Some(path) => {
             format!("{}; if it is the old cluster's, logins and access keys stay valid", path.display())
@@ -196,7 +196,7 @@ fn secret(plan: &Plan) -> String {
 
 /// Explains how to get back to the old cluster's number of replicas. Returns `None` if the old cluster also
 /// had one replica, or if the restore is read-only.
-fn replicas(plan: &Plan) -> Option<String> {
+fn replicas(plan: &RestorePlan) -> Option<String> {
     let old = plan.contents.replicas;
     let way = if is_packaged(plan) {
         format!("when the other hosts have joined, run `eggsctl shard set-replicas {old}`")
@@ -207,11 +207,11 @@ fn replicas(plan: &Plan) -> Option<String> {
 }
 
 /// Returns whether the packaged services will run the cluster, rather than `eggsctl up`.
-fn is_packaged(plan: &Plan) -> bool {
+fn is_packaged(plan: &RestorePlan) -> bool {
     plan.data == Path::new(PACKAGED_DATA) && plan.contents.is_closed && !plan.is_read_only
 }
 
-fn changes(plan: &Plan) -> Vec<String> {
+fn changes(plan: &RestorePlan) -> Vec<String> {
     let disks = (!plan.disks.is_empty()).then(|| count(plan.disks.len() as u64, "disk", "disks"));
     let taken = disks.into_iter().chain(plan.buckets.iter().cloned()).collect::<Vec<_>>().join(" and ");
     let mut changes = vec![if plan.is_read_only {
@@ -228,7 +228,7 @@ fn changes(plan: &Plan) -> Vec<String> {
 }
 
 /// Returns the commands to run after the restore, each with its purpose.
-fn commands(plan: &Plan, cloud: &eggs_cloud::Settings) -> Vec<(String, &'static str)> {
+fn commands(plan: &RestorePlan, cloud: &eggs_cloud::Settings) -> Vec<(String, &'static str)> {
     let command = |words: &str| format!("eggsctl {words}");
     if plan.is_read_only {
         return trial(plan, cloud);
@@ -261,12 +261,12 @@ fn commands(plan: &Plan, cloud: &eggs_cloud::Settings) -> Vec<(String, &'static 
         "when all disks that still exist are back: resume collection and exports, and repair what the others had",
     ));
     if plan.missing.iter().any(|disk| !disk.is_bucket) {
-        commands.extend(giving_up_disks(plan));
+        commands.extend(write_off_disk_commands(plan));
     }
     commands
 }
 
-fn trial(plan: &Plan, cloud: &eggs_cloud::Settings) -> Vec<(String, &'static str)> {
+fn trial(plan: &RestorePlan, cloud: &eggs_cloud::Settings) -> Vec<(String, &'static str)> {
     let (up, _) = start(plan, cloud);
     let data = quoted(plan.data.as_os_str().as_encoded_bytes());
     vec![
@@ -281,7 +281,7 @@ fn trial(plan: &Plan, cloud: &eggs_cloud::Settings) -> Vec<(String, &'static str
 
 /// Returns the commands that write off lost disks. The commands name no disk ids, because the disks of other
 /// hosts also count as missing until those hosts have joined.
-fn giving_up_disks(plan: &Plan) -> Vec<(String, &'static str)> {
+fn write_off_disk_commands(plan: &RestorePlan) -> Vec<(String, &'static str)> {
     let purge = (plan.unreadable.files > 0).then_some((
         "purge --yes PATH",
         "for each lost file, once it is deleted or replaced: its disks cannot be given up before that",
@@ -298,7 +298,7 @@ fn giving_up_disks(plan: &Plan) -> Vec<(String, &'static str)> {
     steps.map(|(words, purpose)| (format!("eggsctl {words}"), purpose)).collect()
 }
 
-fn start(plan: &Plan, cloud: &eggs_cloud::Settings) -> (String, &'static str) {
+fn start(plan: &RestorePlan, cloud: &eggs_cloud::Settings) -> (String, &'static str) {
     let word = |path: &Path| quoted(path.as_os_str().as_encoded_bytes());
     let buckets = plan.buckets.iter().map(|bucket| format!(" --disk {}", quoted(format!("{bucket}:CLOUD"))));
     let buckets = buckets.collect::<String>();

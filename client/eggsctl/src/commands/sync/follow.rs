@@ -6,9 +6,9 @@ use eggs_client::ClientBuilder;
 use eggs_trees::{ClusterPath, Error, FollowOptions, Hint, Round, times};
 use serde::Serialize;
 
-use super::{JsonReport, Sync};
-use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use super::{JsonSyncReport, SyncArgs};
+use crate::context::CommandContext;
+use crate::failure::{CommandFailure, Outcome};
 use crate::output::{Out, count, json_time, size};
 use crate::{copies, prompt};
 
@@ -19,13 +19,13 @@ struct JsonRound<'a> {
     snapshot: &'a str,
     moved: u64,
     #[serde(flatten)]
-    synced: JsonReport,
+    synced: JsonSyncReport,
 }
 
-impl Sync {
+impl SyncArgs {
     pub(super) async fn follow(
         &self,
-        context: &Context,
+        context: &CommandContext,
         source: ClientBuilder,
         from: &ClusterPath,
         to: &ClusterPath,
@@ -54,7 +54,7 @@ async fn is_confirmed(error: &Error) -> Outcome<bool> {
     if error.hint() != Some(&Hint::ConfirmFollow) || !std::io::stdin().is_terminal() {
         return Ok(false);
     }
-    let doubt = Failure::refused(error.subject(), error.reason()).line("sync").unwrap_or_default();
+    let doubt = CommandFailure::refused(error.subject(), error.reason()).line("sync").unwrap_or_default();
     prompt::yes(&format!("{doubt}. Make it like the source? A snapshot keeps its files for 30 days.")).await
 }
 
@@ -79,7 +79,7 @@ fn print_json(out: &Out, round: &Round) -> Outcome {
         at: json_time(*at),
         snapshot,
         moved: *moved,
-        synced: JsonReport::of(synced),
+        synced: JsonSyncReport::of(synced),
     };
     out.line(serde_json::json!(round))?;
     out.flush()

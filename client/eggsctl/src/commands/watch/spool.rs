@@ -9,11 +9,11 @@ use eggs_trees::{Batch, Difference, TreePath};
 use serde::Serialize;
 
 use crate::differences::{JsonDifference, word};
-use crate::failure::Failure;
+use crate::failure::CommandFailure;
 use crate::output::json_time;
 
 #[derive(Debug)]
-pub struct Spool {
+pub struct BatchSpool {
     json: bool,
     /// The temporary file, or `None` before the first line. The first write error is kept here until the end
     /// of the batch.
@@ -28,9 +28,9 @@ struct JsonEnd {
     since_ns: u64,
 }
 
-impl Spool {
-    pub fn new(json: bool) -> Spool {
-        Spool { json, file: None }
+impl BatchSpool {
+    pub fn new(json: bool) -> BatchSpool {
+        BatchSpool { json, file: None }
     }
 
     pub fn add(&mut self, difference: &Difference) {
@@ -71,8 +71,8 @@ impl Spool {
     }
 }
 
-pub fn failure(error: io::Error) -> Failure {
-    Failure::io(format_args!("the batch in {}", std::env::temp_dir().display()), &error)
+pub fn failure(error: io::Error) -> CommandFailure {
+    CommandFailure::io(format_args!("the batch in {}", std::env::temp_dir().display()), &error)
 }
 
 fn line(difference: &Difference) -> String {

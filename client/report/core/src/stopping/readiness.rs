@@ -26,14 +26,14 @@ const STORES: usize = 3;
 pub struct Readiness {
     host: String,
     last_heard: Duration,
-    state: State,
+    state: ReadinessState,
 }
 
 #[derive(Debug)]
-enum State {
+enum ReadinessState {
     CatchingUp {
         counts: FreshCounts,
-        progress: Progress,
+        progress: CatchUpProgress,
     },
     /// The host is ready. `missing_disks` is the number of its unreadable disks that it has stopped waiting
     /// for.
@@ -44,20 +44,20 @@ enum State {
 
 /// The smallest amount of remaining work seen so far, and when it last decreased.
 #[derive(Debug)]
-struct Progress {
+struct CatchUpProgress {
     to_rebuild: u64,
     to_spread: u64,
     at: Duration,
 }
 
-impl State {
-    fn catching_up(now: Duration) -> State {
-        let progress = Progress { to_rebuild: u64::MAX, to_spread: u64::MAX, at: now };
-        State::CatchingUp { counts: FreshCounts::default(), progress }
+impl ReadinessState {
+    fn catching_up(now: Duration) -> ReadinessState {
+        let progress = CatchUpProgress { to_rebuild: u64::MAX, to_spread: u64::MAX, at: now };
+        ReadinessState::CatchingUp { counts: FreshCounts::default(), progress }
     }
 }
 
-impl Progress {
+impl CatchUpProgress {
     fn has_stalled(&mut self, obstacle: &Obstacle, now: Duration) -> bool {
         let (least, left) = match obstacle {
             Obstacle::Disks { spans_left, .. } => (&mut self.to_rebuild, spans_left.unwrap_or(u64::MAX)),
@@ -82,7 +82,7 @@ impl Readiness {
         Readiness {
             host: host.to_owned(),
             last_heard: Duration::ZERO,
-            state: State::catching_up(Duration::ZERO),
+            state: ReadinessState::catching_up(Duration::ZERO),
         }
     }
 
@@ -96,22 +96,22 @@ impl Readiness {
             self.last_heard = now;
         }
         let missing_now = map.filter(|map| !map.listening).map(|map| missing_disks(map, &self.host).len());
-        if let State::Ready { missing_disks } = &mut self.state {
+        if let ReadinessState::Ready { missing_disks } = &mut self.state {
             let missing_now = missing_now.unwrap_or(*missing_disks);
             if !was_away && missing_now <= *missing_disks {
                 *missing_disks = missing_now;
                 return None;
             }
-            self.state = State::catching_up(now);
+            self.state = ReadinessState::catching_up(now);
         }
-        let State::CatchingUp { counts, progress } = &mut self.state else { return None };
+        let ReadinessState::CatchingUp { counts, progress } = &mut self.state else { return None };
         let obstacle = match map {
             Some(map) => counts.confirm(map, obstacle(map, &self.host)),
             None => Some(Obstacle::OutOfTouch),
         };
         let obstacle = obstacle.filter(|obstacle| !progress.has_stalled(obstacle, now));
         if obstacle.is_none() {
-            self.state = State::Ready { missing_disks: missing_now.unwrap_or(0) };
+            self.state = ReadinessState::Ready { missing_disks: missing_now.unwrap_or(0) };
         }
         obstacle
     }

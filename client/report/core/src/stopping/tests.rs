@@ -61,7 +61,7 @@ fn ready(host: &str) -> Readiness {
 }
 
 #[test]
-fn only_a_host_that_others_can_stand_in_for_may_stop() {
+fn host_may_stop_only_if_others_can_take_over() {
     assert_eq!(may_stop(&healthy()), "abc");
     assert_eq!(may_stop(&pb::ClusterMapReply { listening: true, ..healthy() }), "");
     assert_eq!(may_stop(&with_spans(healthy(), 5)), "c");
@@ -81,7 +81,7 @@ fn only_a_host_that_others_can_stand_in_for_may_stop() {
 }
 
 #[test]
-fn a_lost_disk_keeps_the_other_hosts_up_until_it_is_rebuilt() {
+fn lost_disk_blocks_stopping_other_hosts_until_rebuilt() {
     let mut map = healthy();
     map.block_services[0].flags = flags::LOST | flags::DECOMMISSIONED;
     assert_eq!(may_stop(&map), "a");
@@ -92,7 +92,7 @@ fn a_lost_disk_keeps_the_other_hosts_up_until_it_is_rebuilt() {
 }
 
 #[test]
-fn what_can_never_be_safe_is_not_waited_for() {
+fn unachievable_redundancy_is_not_an_obstacle() {
     let mut map = with_spans(healthy(), 5);
     map.block_services.truncate(4);
     for place in &mut map.groups {
@@ -104,7 +104,7 @@ fn what_can_never_be_safe_is_not_waited_for() {
 }
 
 #[test]
-fn an_answer_needs_counts_from_after_the_question() {
+fn check_waits_for_fresh_span_counts() {
     let mut map = healthy();
     map.now += 1;
     let mut check = StopCheck::new("a");
@@ -118,7 +118,7 @@ fn an_answer_needs_counts_from_after_the_question() {
 }
 
 #[test]
-fn a_host_is_ready_when_it_has_caught_up_and_files_are_spread() {
+fn host_is_ready_when_caught_up_and_files_are_spread() {
     let mut readiness = Readiness::new("c");
     let mut step = |map: &pb::ClusterMapReply| readiness.step(Some(map), SECOND);
     assert_eq!(step(&without("c", healthy())), Some(Obstacle::OutOfTouch));
@@ -134,7 +134,7 @@ fn a_host_is_ready_when_it_has_caught_up_and_files_are_spread() {
 }
 
 #[test]
-fn only_its_own_trouble_makes_a_host_unready() {
+fn ready_host_is_unaffected_by_other_hosts_failures() {
     let exposed = with_spans(healthy(), 5);
     let mut readiness = ready("a");
     assert_eq!(readiness.step(Some(&without("c", exposed.clone())), 2 * SECOND), None);
@@ -150,7 +150,7 @@ fn only_its_own_trouble_makes_a_host_unready() {
 }
 
 #[test]
-fn a_wait_for_files_ends_only_without_progress() {
+fn wait_for_exposed_files_times_out_only_when_stalled() {
     let mut readiness = Readiness::new("c");
     let mut is_ready = |spans, now| readiness.step(Some(&with_spans(healthy(), spans)), now).is_none();
     assert!(!is_ready(5, SECOND));

@@ -12,9 +12,9 @@ use futures_util::{StreamExt as _, stream};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::bucket::attributes::xattrs_of;
-use crate::bucket::compare::{self, Access};
-use crate::bucket::from_object::{Imported, Stated};
-use crate::bucket::{Job, links};
+use crate::bucket::compare::{self, ModePresence};
+use crate::bucket::from_object::{ImportedAttributes, ObjectAttributes};
+use crate::bucket::{BucketSyncJob, links};
 use crate::transfer::destination::update;
 use crate::xattrs::{self, Mirrored};
 use crate::{About, Error, Result, SyncChange, TreePath};
@@ -26,26 +26,31 @@ const PARTS_IN_FLIGHT: usize = 8;
 const WRITER_BYTES: u64 = 192 << 20;
 
 /// Applies the attributes of the marker object `key` to a directory.
-pub(super) async fn apply_marker(job: &Job, key: &str, directory: &Directory, path: &TreePath) -> Result {
+pub(super) async fn apply_marker(
+    job: &BucketSyncJob,
+    key: &str,
+    directory: &Directory,
+    path: &TreePath,
+) -> Result {
     if job.options.dry_run {
         return Ok(());
     }
     let found = job.run.client().stat_inode(directory.inode()).await.about(path)?;
     let Some(stated) = compare::with_same_contents(job, key, &found, 0).await? else { return Ok(()) };
     let imported = stated.with_tags(job, key).await?.imported(job, 0, Some(&found));
-    give(job, &found, &imported, path).await
+    apply_attributes(job, &found, &imported, path).await
 }
 
 /// Applies the attributes of an object to its existing file. Returns false if the file's contents must be
 /// downloaded too.
 pub(super) async fn update_in_place(
-    job: &Job,
+    job: &BucketSyncJob,
     key: &str,
     listed: &Listed,
     file: &Metadata,
     path: &TreePath,
 ) -> Result<bool> {
-    if [Access::Stated, Access::Unknown]
+    if [ModePresence::Stated, ModePresence::Unknown]
         .into_iter()
         .any(|access| compare::has_note(job, file, listed, access))
         || links::are_same(job, key, file, listed).await?
@@ -74,15 +79,20 @@ pub(super) async fn update_in_place(
         if !stated.is_ours || record::find(&file.xattrs, SOURCE_ETAG).is_some() {
             compare::add_note(&mut imported, listed, &stated);
         }
-        give(job, file, &imported, path).await?;
+        apply_attributes(job, file, &imported, path).await?;
     }
     let summary = &mut *job.summary.lock();
     *if is_same { &mut summary.same_files } else { &mut summary.changed_attributes } += 1;
     Ok(true)
 }
 
-async fn give(job: &Job, found: &Metadata, imported: &Imported, path: &TreePath) -> Result {
-    job.lacks(path, imported.lacks);
+async fn apply_attributes(
+    job: &BucketSyncJob,
+    found: &Metadata,
+    imported: &ImportedAttributes,
+    path: &TreePath,
+) -> Result {
+    job.report_not_kept(path, imported.lacks);
     update(job.run.client(), found, imported.attributes, &imported.xattrs, Mirrored::Objects)
         .await
         .about(path)
@@ -91,13 +101,13 @@ async fn give(job: &Job, found: &Metadata, imported: &Imported, path: &TreePath)
 /// Downloads the object `key` to `path`, which is in `directory`, and returns its size. Returns `None` if the
 /// listing was out of date and the object has been deleted.
 pub(super) async fn download(
-    job: &Job,
+    job: &BucketSyncJob,
     key: &str,
     listed: &Listed,
     directory: &Directory,
     path: &TreePath,
 ) -> Result<Option<u64>> {
-    let _room = job.room(listed.size.min(WRITER_BYTES)).await;
+    let _room = job.reserve_memory(listed.size.min(WRITER_BYTES)).await;
     let first = match listed.size {
         0 => job.bucket.describe(key).await.map(|found| found.map(|object| (object, Vec::new()))),
         size => job.bucket.read_start(key, size, PART_BYTES).await.map(Some),
@@ -117,9 +127,9 @@ pub(super) async fn download(
         job.progress.bytes(object.size);
         return Ok(Some(object.size));
     }
-    let stated = Stated::of(object, key, InodeType::File).with_tags(job, key).await?;
+    let stated = ObjectAttributes::of(object, key, InodeType::File).with_tags(job, key).await?;
     // The CRC is not known yet. Passing 0 is fine, because only the extended attributes depend on it.
-    let Imported { attributes, lacks, .. } = stated.imported(job, 0, None);
+    let ImportedAttributes { attributes, lacks, .. } = stated.imported(job, 0, None);
     let entry =
         directory.make(path.name().unwrap_or_default()).replace(Replace::File).size_hint(stated.object.size);
     let entry = entry
@@ -138,7 +148,7 @@ pub(super) async fn download(
         writer.finish().await
     };
     let size = published.about(path)?.size;
-    job.lacks(path, lacks);
+    job.report_not_kept(path, lacks);
     Ok(Some(size))
 }
 
@@ -148,7 +158,13 @@ fn length(pieces: &[Bytes]) -> u64 {
 
 /// Verifies `crc`, the CRC of the downloaded contents, against the object's metadata, and returns the
 /// extended attributes for the file.
-fn checked(job: &Job, key: &str, listed: &Listed, stated: &Stated, crc: u32) -> Result<MoreAttributes> {
+fn checked(
+    job: &BucketSyncJob,
+    key: &str,
+    listed: &Listed,
+    stated: &ObjectAttributes,
+    crc: u32,
+) -> Result<MoreAttributes> {
     if stated.crc.is_some_and(|stated| stated != crc) {
         return Err(Error::refused(job.name(key), "its bytes do not have the checksum in its metadata"));
     }
@@ -160,7 +176,7 @@ fn checked(job: &Job, key: &str, listed: &Listed, stated: &Stated, crc: u32) -> 
 /// Writes the first `pieces` of an object, then fetches and writes the rest. Returns the CRC of the whole
 /// contents.
 async fn write_all(
-    job: &Job,
+    job: &BucketSyncJob,
     key: &str,
     object: &Object,
     mut pieces: Vec<Bytes>,

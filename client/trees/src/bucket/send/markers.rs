@@ -8,7 +8,7 @@ use eggs_proto::InodeId;
 use eggs_s3_core::record::{self, IMPLIED};
 
 use super::{Node, Sender};
-use crate::bucket::left_out::{Presence, Reason};
+use crate::bucket::left_out::{EntryPresence, LeftOutReason};
 use crate::bucket::{attributes, compare};
 use crate::{About, NotKept, Result, SyncChange};
 
@@ -44,11 +44,13 @@ impl Sender {
                 !has_usual_permissions(directory)
             }
         };
-        let lacks =
-            Presence { now: now.as_ref().is_some_and(lacks), before: before.as_ref().is_some_and(lacks) };
-        self.left_out.note_path(Reason::Attributes, || node.below.clone(), lacks);
+        let lacks = EntryPresence {
+            now: now.as_ref().is_some_and(lacks),
+            before: before.as_ref().is_some_and(lacks),
+        };
+        self.left_out.note_path(LeftOutReason::Attributes, || node.below.clone(), lacks);
         if lacks.now {
-            job.lacks(
+            job.report_not_kept(
                 &node.path,
                 NotKept { xattrs: has_key.into(), access: (!has_key).into(), ..NotKept::default() },
             );
@@ -73,7 +75,7 @@ impl Sender {
 
     async fn put_marker(&self, node: &Node, directory: &Metadata) -> Result {
         let job = &self.job;
-        let _room = job.room(0).await;
+        let _room = job.reserve_memory(0).await;
         let description = self.new_object(directory, &node.key).description;
         match async { job.bucket.upload_described(&node.key, 0, description)?.finish().await }.await {
             // An account with a hierarchical namespace has no such names.
@@ -81,7 +83,7 @@ impl Sender {
                 if job.bucket.address().provider() == Provider::Azure
                     && error.kind() == eggs_cloud::ErrorKind::Refused =>
             {
-                job.lacks(&node.path, NotKept { access: 1, ..NotKept::default() });
+                job.report_not_kept(&node.path, NotKept { access: 1, ..NotKept::default() });
                 Ok(())
             }
             sent => sent.map_err(|error| job.failure(&node.key, &error)),

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use eggs_proto::acl::{self, ACCESS, Acl, SETGID};
+use eggs_proto::acl::{self, ACCESS, PosixAcl, SETGID};
 
 use super::xattrs::reply_with;
 use super::{Decision, Names, Next, Outcome, stale_if_gone};
@@ -31,9 +31,9 @@ impl Names {
     ) -> Decision {
         let inode = self.to_change(id)?;
         let node = self.nodes.get(id).ok_or(Errno::STALE)?;
-        let parsed = value.map(|value| Acl::parse(value).ok_or(Errno::INVAL)).transpose()?;
+        let parsed = value.map(|value| PosixAcl::parse(value).ok_or(Errno::INVAL)).transpose()?;
         let access = parsed.as_ref().filter(|_| name == ACCESS);
-        let stored = value.filter(|_| access.is_none_or(Acl::is_extended));
+        let stored = value.filter(|_| access.is_none_or(PosixAcl::is_extended));
         let is_there = node.xattrs.iter().any(|(known, _)| known == name);
         if value.is_none() && !is_there {
             return Ok(Next::Reply(Reply::Done));

@@ -25,7 +25,7 @@ impl Names {
     /// check them.
     pub(super) fn inherit(&self, parent: NodeId, what: &New, by: Creator) -> Result<NewPermissions, Errno> {
         let Node { attributes, xattrs, .. } = self.nodes.get(parent).ok_or(Errno::STALE)?;
-        let parent = acl::Parent { mode: attributes.mode, gid: attributes.gid, xattrs };
+        let parent = acl::ParentAttributes { mode: attributes.mode, gid: attributes.gid, xattrs };
         let owner = self.settings.owner.unwrap_or(by.owner);
         let creation = acl::Creation { kind: what.kind(), mode: by.mode, umask: by.umask, gid: owner.gid };
         let acl::Permissions { mode, gid, xattrs } = acl::of_new(parent, creation);

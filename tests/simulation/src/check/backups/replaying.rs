@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
-use eggs_backup_core::replay::Replay;
+use eggs_backup_core::replay::GroupReplay;
 use eggs_backup_core::run::RunReader;
 use eggs_crossdir_core::CrossdirMachine;
 use eggs_machine::{Batch, Machine, MemoryTable};
@@ -98,7 +98,7 @@ fn replay_group<'a>(
     mut records: impl Iterator<Item = &'a pb::BackupRecord>,
     skip: Option<Skip>,
 ) -> Result<MemoryTable, String> {
-    let mut replay = Replay::new(machine, MemoryTable::default(), stored, cut).map_err(text)?;
+    let mut replay = GroupReplay::new(machine, MemoryTable::default(), stored, cut).map_err(text)?;
     records.try_for_each(|record| replay.take(record)).map_err(text)?;
     let mut replayed = replay.finish().map_err(text)?;
     if let Some(Skip { restores, now }) = skip {

@@ -6,8 +6,8 @@ use std::future::poll_fn;
 use std::pin::pin;
 use std::task::Poll;
 
-use eggs_backup_core::writer::Round;
-use eggs_backup_core::{BackupError, Writer};
+use eggs_backup_core::writer::BackupRoundOptions;
+use eggs_backup_core::{BackupError, BackupWriter};
 use eggs_proto::pb::change_backups::Change;
 use eggs_proto::pb::registry_reply::Result as RegistryAnswer;
 use eggs_proto::pb::registry_request::Op as RegistryOp;
@@ -38,12 +38,16 @@ type Copied<T> = Result<T, String>;
 pub(super) struct BucketRound<'a> {
     line: &'a Line,
     leaders: &'a Leaders,
-    writer: &'a mut Writer<RemotePlace>,
+    writer: &'a mut BackupWriter<RemotePlace>,
     is_budget_spent: bool,
 }
 
 impl<'a> BucketRound<'a> {
-    pub fn new(line: &'a Line, leaders: &'a Leaders, writer: &'a mut Writer<RemotePlace>) -> BucketRound<'a> {
+    pub fn new(
+        line: &'a Line,
+        leaders: &'a Leaders,
+        writer: &'a mut BackupWriter<RemotePlace>,
+    ) -> BucketRound<'a> {
         let may_show_bug = line.has_bug(Bug::ChangedFileIsNew) && !writer.complete_at().is_unset();
         let percent = if may_show_bug { SPENT_ROUNDS_FOR_BUG } else { SPENT_ROUNDS };
         let is_budget_spent = line.role != Role::Finishing && line.calls.port.chance(percent);
@@ -72,7 +76,9 @@ impl<'a> BucketRound<'a> {
         {
             return Err(BackupError::Contents(why.clone()));
         }
-        self.writer.cut(self.leaders, Round { complete_at, ..Round::default() }).await?;
+        self.writer
+            .cut(self.leaders, BackupRoundOptions { complete_at, ..BackupRoundOptions::default() })
+            .await?;
         self.line.remove_snapshots_but(&[complete_at]).await?;
         Ok(copied.map(drop))
     }

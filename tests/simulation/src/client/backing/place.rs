@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use eggs_backup_core::files::{self, Name};
-use eggs_backup_core::{Place, PlaceError};
+use eggs_backup_core::files::{self, BackupFileName};
+use eggs_backup_core::{BackupStorage, PlaceError};
 use eggs_proto::pb::backup_files_request::Op;
 use eggs_proto::{BlockError, BlockServiceId, ServiceError, pb};
 
@@ -39,10 +39,11 @@ impl RemotePlace {
 
     /// [`Bug::StaleJanitorDeletes`]
     pub async fn delete_all_but(&self, manifest: &pb::BackupManifest) {
-        let needed: BTreeSet<Name> = files::runs(manifest).flat_map(Name::of_run).collect();
-        let is_unneeded = |name| matches!(name, Name::Part { .. }) && !needed.contains(&name);
+        let needed: BTreeSet<BackupFileName> =
+            files::runs(manifest).flat_map(BackupFileName::of_run).collect();
+        let is_unneeded = |name| matches!(name, BackupFileName::Part { .. }) && !needed.contains(&name);
         let mut names = self.list().await.unwrap_or_default();
-        names.retain(|name| Name::parse(name).is_some_and(is_unneeded));
+        names.retain(|name| BackupFileName::parse(name).is_some_and(is_unneeded));
         let _ = self.delete(&names).await;
     }
 
@@ -72,10 +73,10 @@ impl RemotePlace {
     }
 }
 
-impl Place for RemotePlace {
+impl BackupStorage for RemotePlace {
     async fn put(&self, name: &str, data: Bytes) -> Result<(), PlaceError> {
         let file = pb::BackupFile { name: name.to_owned(), crc: crc32fast::hash(&data), data };
-        if matches!(Name::parse(name), Some(Name::Manifest(_))) {
+        if matches!(BackupFileName::parse(name), Some(BackupFileName::Manifest(_))) {
             let is_relieved = self.line.role == Role::Relieved;
             self.line.common.backups.borrow_mut().send_manifest(self.id, is_relieved, file.data.clone());
         } else if self.line.has_bug(Bug::ManifestFirst) {

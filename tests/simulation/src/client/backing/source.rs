@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::time::Duration;
 
-use eggs_backup_core::Source;
-use eggs_backup_core::lines::Review;
+use eggs_backup_core::BackupSource;
+use eggs_backup_core::lines::BackupReview;
 use eggs_proto::pb::crossdir_reply::Result as CrossdirAnswer;
 use eggs_proto::pb::registry_reply::Result as RegistryAnswer;
 use eggs_proto::pb::registry_request::Op as RegistryOp;
@@ -95,7 +95,7 @@ impl Leaders {
     }
 }
 
-impl Source for Leaders {
+impl BackupSource for Leaders {
     async fn read_log(&self, group: GroupId, op: pb::ReadLog) -> Result<pb::ReadLogReply, String> {
         if op.cut != 0 && self.line.has_bug(Bug::NoSecondPass) {
             return Ok(self.nothing_new(&op));
@@ -125,7 +125,7 @@ impl Source for Leaders {
         self.line.calls.port.time()
     }
 
-    fn review(&self) -> Review {
+    fn review(&self) -> BackupReview {
         self.line.review.get()
     }
 

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::fs;
 
 use ::bytes::Bytes;
-use eggs_backup_core::files::Name;
-use eggs_backup_core::{Place as _, PlaceError};
+use eggs_backup_core::files::BackupFileName;
+use eggs_backup_core::{BackupStorage as _, PlaceError};
 use eggs_client::upkeep::{ServedPlace, Upkeep};
 use eggs_client::{Client, ClusterSecret};
 use eggs_daemon::Secret;
@@ -34,7 +34,7 @@ pub(super) fn has(bytes: &[u8], part: &[u8]) -> bool {
 }
 
 fn name(number: u64) -> String {
-    Name::Manifest(number).to_string()
+    BackupFileName::Manifest(number).to_string()
 }
 
 /// The cluster's bucket as a place, and whether it is reported as encrypted.

@@ -3,7 +3,7 @@
 use super::*;
 
 /// Stalls `follower`, so that it applies no entries until its jobs are run.
-fn hold_up(net: &mut Net, leader: u64, follower: u64) {
+fn stall_follower(net: &mut Net, leader: u64, follower: u64) {
     net.host(follower).use_jobs(100);
     net.write(leader, 2, &format!("a={}", "x".repeat(200)));
     net.ticks(4);
@@ -19,9 +19,9 @@ fn run_jobs(net: &mut Net, follower: u64) {
 }
 
 #[test]
-fn a_follower_that_is_behind_stays_if_it_was_removed_and_added_again() {
-    let (mut net, leader, follower) = led();
-    hold_up(&mut net, leader, follower);
+fn lagging_follower_stays_if_removed_and_added_again() {
+    let (mut net, leader, follower) = group_with_leader();
+    stall_follower(&mut net, leader, follower);
     let others: Vec<u64> = (1..=3).filter(|&id| id != follower).collect();
     net.want(GROUP, &others, None);
     net.ticks(10);
@@ -31,13 +31,13 @@ fn a_follower_that_is_behind_stays_if_it_was_removed_and_added_again() {
     net.ticks(40);
     assert_eq!(net.hosts[&leader].status(GROUP).unwrap().membership.voters, stores(&[1, 2, 3]));
     run_jobs(&mut net, follower);
-    net.same_everywhere(&[1, 2, 3]);
+    net.assert_replicas_equal(&[1, 2, 3]);
 }
 
 #[test]
 fn a_follower_that_is_behind_lets_its_leader_sleep() {
-    let (mut net, leader, follower) = led();
-    hold_up(&mut net, leader, follower);
+    let (mut net, leader, follower) = group_with_leader();
+    stall_follower(&mut net, leader, follower);
     net.ticks(20);
     for _ in 0..100 {
         net.tick();
@@ -48,18 +48,18 @@ fn a_follower_that_is_behind_lets_its_leader_sleep() {
 }
 
 #[test]
-fn a_follower_that_is_behind_leaves_the_election_to_the_other() {
+fn lagging_follower_lets_the_other_follower_win_election() {
     for step in 0..2 {
-        let (mut net, leader, _) = led();
+        let (mut net, leader, _) = group_with_leader();
         let follower = (leader + step) % 3 + 1;
-        hold_up(&mut net, leader, follower);
+        stall_follower(&mut net, leader, follower);
         net.crash(leader);
         assert_eq!(net.elect(), 6 - leader - follower);
     }
 }
 
 /// Makes `followers` fall behind by more entries than a store is allowed to lag.
-fn outrun(net: &mut Net, leader: u64, followers: &[u64]) {
+fn make_followers_lag(net: &mut Net, leader: u64, followers: &[u64]) {
     for &follower in followers {
         net.host(follower).use_jobs(0);
     }
@@ -70,9 +70,9 @@ fn outrun(net: &mut Net, leader: u64, followers: &[u64]) {
 }
 
 #[test]
-fn a_follower_that_lags_gets_no_group_until_it_has_caught_up() {
-    let (mut net, leader, follower) = led();
-    outrun(&mut net, leader, &[follower]);
+fn lagging_follower_gets_no_leadership_until_caught_up() {
+    let (mut net, leader, follower) = group_with_leader();
+    make_followers_lag(&mut net, leader, &[follower]);
     assert!(!net.hosts[&leader].is_ahead_of_all(GROUP), "the other follower keeps up");
     net.want(GROUP, &[1, 2, 3], Some(follower));
     for _ in 0..120 {
@@ -86,9 +86,9 @@ fn a_follower_that_lags_gets_no_group_until_it_has_caught_up() {
 }
 
 #[test]
-fn a_leader_knows_while_all_followers_lag() {
-    let (mut net, leader, follower) = led();
-    outrun(&mut net, leader, &[follower, 6 - leader - follower]);
+fn leader_detects_that_all_followers_lag() {
+    let (mut net, leader, follower) = group_with_leader();
+    make_followers_lag(&mut net, leader, &[follower, 6 - leader - follower]);
     assert!(net.hosts[&leader].is_ahead_of_all(GROUP));
     assert!(!net.hosts[&follower].is_ahead_of_all(GROUP));
     run_jobs(&mut net, follower);
@@ -97,9 +97,9 @@ fn a_leader_knows_while_all_followers_lag() {
 }
 
 #[test]
-fn bulk_writes_trickle_while_all_followers_go_on_lagging() {
-    let (mut net, leader, follower) = led();
-    outrun(&mut net, leader, &[follower, 6 - leader - follower]);
+fn bulk_writes_are_throttled_while_all_followers_lag() {
+    let (mut net, leader, follower) = group_with_leader();
+    make_followers_lag(&mut net, leader, &[follower, 6 - leader - follower]);
     let mut open = 0;
     for _ in 0..100 {
         net.tick();

@@ -5,7 +5,7 @@ use eggs_consensus_core::Grant;
 use super::*;
 
 #[test]
-fn what_is_answered_survives_the_leader_and_is_answered_the_same_again() {
+fn acknowledged_write_survives_failover_with_same_reply() {
     let mut net = Net::new(&[1, 2, 3], &[GROUP], false);
     let leader = net.elect();
     assert_eq!(net.write(leader, 1, "a=1"), "");
@@ -17,11 +17,11 @@ fn what_is_answered_survives_the_leader_and_is_answered_the_same_again() {
     assert_eq!(net.write(next, 3, "a=3"), "=2");
     net.start(leader);
     net.ticks(30);
-    net.same_everywhere(&[1, 2, 3]);
+    net.assert_replicas_equal(&[1, 2, 3]);
 }
 
 #[test]
-fn a_leader_that_is_cut_off_answers_nothing_and_gives_up() {
+fn partitioned_leader_acknowledges_nothing_and_steps_down() {
     let mut net = Net::new(&[1, 2, 3], &[GROUP], false);
     let leader = net.elect();
     let others: Vec<u64> = (1..=3).filter(|&id| id != leader).collect();
@@ -40,13 +40,13 @@ fn a_leader_that_is_cut_off_answers_nothing_and_gives_up() {
     assert_eq!(net.write(next, 1, "a=kept"), "");
     net.cut.clear();
     net.ticks(30);
-    net.same_everywhere(&[1, 2, 3]);
+    net.assert_replicas_equal(&[1, 2, 3]);
     let stored = net.hosts[&leader].local_view(GROUP).unwrap().get(b"a").unwrap().unwrap();
     assert_eq!(stored, "=kept");
 }
 
 #[test]
-fn who_was_asked_for_a_vote_before_it_noticed_that_the_leader_is_dead_stands_in_its_turn() {
+fn follower_woken_by_early_vote_request_campaigns_on_time() {
     let groups: Vec<GroupId> = (0..32).map(GroupId).collect();
     let mut net = Net::new(&[1, 2, 3], &groups, false);
     net.ticks(60);
@@ -89,7 +89,7 @@ fn slow_stores_elect_a_leader_too() {
                     net.turn(id);
                 }
             }
-            on_the_way.push_back(std::mem::take(&mut net.mail));
+            on_the_way.push_back(std::mem::take(&mut net.in_flight));
             let has_come = if on_the_way.len() > WAY_TICKS { on_the_way.pop_front() } else { None };
             for (from, to, batch) in has_come.into_iter().flatten() {
                 let now = net.clock(to);
@@ -100,7 +100,7 @@ fn slow_stores_elect_a_leader_too() {
 }
 
 #[test]
-fn a_host_whose_clock_is_off_leads_nothing() {
+fn host_with_skewed_clock_does_not_lead() {
     let mut net = Net::new(&[1, 2, 3], &[GROUP], false);
     let leader = net.elect();
     net.skew.insert(leader, 3_000_000_000);
@@ -118,12 +118,12 @@ fn a_host_whose_clock_is_off_leads_nothing() {
 /// stores is preferred, the group settles on one leader and keeps it, whether idle or busy, and that leader
 /// never rejects a write because of a leadership transfer.
 #[test]
-fn a_cut_between_two_stores_does_not_move_leaders_again_and_again() {
+fn partial_partition_does_not_make_leadership_flap() {
     for (cut, preferred) in [&[(1, 2)][..], &[(2, 1)], &[(1, 2), (2, 1)]]
         .into_iter()
         .flat_map(|cut| [1, 2, 3].map(|id| (cut, id)))
     {
-        let (mut net, ..) = led();
+        let (mut net, ..) = group_with_leader();
         net.want(GROUP, &[1, 2, 3], Some(1));
         net.ticks(50);
         net.cut.extend(cut);
@@ -142,6 +142,6 @@ fn a_cut_between_two_stores_does_not_move_leaders_again_and_again() {
         net.cut.clear();
         net.ticks(150);
         assert_eq!(net.leader_of(GROUP), Some(preferred), "{cut:?}");
-        net.same_everywhere(&[1, 2, 3]);
+        net.assert_replicas_equal(&[1, 2, 3]);
     }
 }

@@ -28,7 +28,7 @@ fn commands(part: &pb::LogPart) -> Vec<Bytes> {
 }
 
 /// Returns a network with a single store, which has written "a=1" at index 3.
-fn alone() -> Net {
+fn single_store() -> Net {
     let mut net = Net::new(&[1], &[GROUP, OTHER], false);
     net.elect();
     net.write(1, 1, "a=1");
@@ -85,8 +85,8 @@ impl Net {
 }
 
 #[test]
-fn a_log_is_read_from_a_cursor_of_its_history() {
-    let mut net = alone();
+fn log_read_requires_a_cursor_that_matches_the_log() {
+    let mut net = single_store();
     let (_, term) = net.end(1);
     let whole = net.part(1, (0, 0), 0);
     assert_eq!((commands(&whole), whole.term), (vec!["".into(), "".into(), "a=1".into()], term));
@@ -118,8 +118,8 @@ fn a_log_is_read_from_a_cursor_of_its_history() {
 }
 
 #[test]
-fn an_entry_that_is_not_applied_is_only_announced_and_a_damaged_one_stops_the_host() {
-    let mut net = alone();
+fn unapplied_entry_is_pending_and_corrupt_entry_stops_host() {
+    let mut net = single_store();
     let (end, now) = (net.end(1), net.clock(1));
     net.propose(1, 2, "a=2");
     net.ask_log(1, request(vec![cursor(GROUP, end)], 0)).unwrap();
@@ -133,7 +133,7 @@ fn an_entry_that_is_not_applied_is_only_announced_and_a_damaged_one_stops_the_ho
 }
 
 #[test]
-fn only_a_confirmed_leader_answers_and_its_successor_continues_the_cursor() {
+fn log_read_needs_confirmed_leader_and_resumes_after_failover() {
     let mut net = Net::new(&[1, 2, 3], &[GROUP, OTHER], false);
     net.ticks(30);
     net.make_leader(GROUP, 1);
@@ -164,8 +164,8 @@ fn only_a_confirmed_leader_answers_and_its_successor_continues_the_cursor() {
 }
 
 #[test]
-fn a_reply_is_bounded_and_has_the_groups_without_news() {
-    let mut net = alone();
+fn reply_is_bounded_and_includes_unchanged_groups() {
+    let mut net = single_store();
     let (end, term) = net.end(1);
     for (sequence, bytes) in [(2, REPLY_BYTES + 1), (3, 1)] {
         net.write(1, sequence, &format!("k{sequence}={}", "x".repeat(bytes)));
@@ -182,8 +182,8 @@ fn a_reply_is_bounded_and_has_the_groups_without_news() {
 }
 
 #[test]
-fn an_entry_too_long_for_a_message_comes_with_a_snapshot_in_parts() {
-    let mut net = alone();
+fn oversized_entry_is_delivered_in_a_multipart_snapshot() {
+    let mut net = single_store();
     let before = net.end(1);
     net.part(1, before, READER);
     net.write(1, 2, &format!("k={}", "x".repeat(9 << 20)));
@@ -225,8 +225,8 @@ fn an_entry_too_long_for_a_message_comes_with_a_snapshot_in_parts() {
 }
 
 #[test]
-fn entries_are_held_until_their_reader_has_moved_on() {
-    let mut net = alone();
+fn entries_are_retained_until_their_reader_advances() {
+    let mut net = single_store();
     let (_, term) = net.end(1);
     net.part(1, (0, 0), READER);
     for sequence in 2..6 {
@@ -247,7 +247,7 @@ fn entries_are_held_until_their_reader_has_moved_on() {
 }
 
 #[test]
-fn held_entries_go_with_their_reader_or_when_room_is_needed() {
+fn retained_entries_are_dropped_with_reader_or_on_low_space() {
     type End = fn(&mut Net);
     let ends: [(&str, End); 5] = [
         ("its time is over", |net| {
@@ -277,7 +277,7 @@ fn held_entries_go_with_their_reader_or_when_room_is_needed() {
         }),
     ];
     for (case, end) in ends {
-        let mut net = alone();
+        let mut net = single_store();
         let before = net.end(1);
         net.part(1, before, READER);
         net.write(1, 2, "a=2");

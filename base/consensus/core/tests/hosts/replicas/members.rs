@@ -8,7 +8,7 @@ use eggs_consensus_core::{
 use super::*;
 
 #[test]
-fn a_store_comes_by_snapshot_and_another_goes() {
+fn store_joins_by_snapshot_and_another_is_removed() {
     let mut net = Net::new(&[1, 2, 3], &[GROUP], false);
     let leader = net.elect();
     let value = "v".repeat(400_000);
@@ -23,21 +23,21 @@ fn a_store_comes_by_snapshot_and_another_goes() {
     let status = net.hosts[&leader].status(GROUP).unwrap();
     assert_eq!(status.membership.voters, stores(&voters));
     assert_eq!(net.hosts[&gone].role(GROUP), Role::Removed);
-    net.same_everywhere(&voters);
+    net.assert_replicas_equal(&voters);
     // Add the removed store again. Only its votes remain from its first membership.
     voters = vec![1, 2, 3, 4];
     net.want(GROUP, &voters, None);
     net.ticks(40);
     net.write(leader, 6, "k6=6");
     net.ticks(5);
-    net.same_everywhere(&voters);
+    net.assert_replicas_equal(&voters);
     for id in voters {
         net.crash(id);
         net.start(id);
     }
     net.elect();
     net.ticks(10);
-    net.same_everywhere(&[1, 2, 3, 4]);
+    net.assert_replicas_equal(&[1, 2, 3, 4]);
 }
 
 #[test]
@@ -55,11 +55,11 @@ fn an_empty_disk_is_a_new_store_and_the_dead_one_is_replaced() {
     net.ticks(80);
     assert_eq!(net.leader_of(GROUP), Some(9), "preferred");
     assert_eq!(net.hosts[&9].status(GROUP).unwrap().membership.voters, stores(&voters));
-    net.same_everywhere(&voters);
+    net.assert_replicas_equal(&voters);
 }
 
 #[test]
-fn who_leads_hands_over_before_it_is_removed() {
+fn leader_transfers_leadership_before_it_is_removed() {
     let mut net = Net::new(&[1, 2, 3], &[GROUP], false);
     let leader = net.elect();
     net.write(leader, 1, "a=1");
@@ -75,8 +75,8 @@ fn who_leads_hands_over_before_it_is_removed() {
 /// A leader that does not yet know that a follower has the snapshot still sends it the entries that follow
 /// the snapshot. The snapshot and the entries may then reach the follower's log in the same turn.
 #[test]
-fn a_snapshot_and_the_entries_after_it_are_taken_in_one_turn() {
-    let (mut net, leader, other) = led();
+fn snapshot_and_following_entries_are_accepted_in_one_turn() {
+    let (mut net, leader, other) = group_with_leader();
     net.crash(other);
     net.write(leader, 2, "a=2");
     net.host(leader).request_snapshot(GROUP);
@@ -95,7 +95,7 @@ fn a_snapshot_and_the_entries_after_it_are_taken_in_one_turn() {
         let busy = net.hosts.keys().copied().find(|id| net.hosts[id].has_work());
         if let Some(id) = busy {
             net.turn(id);
-        } else if let Some((from, to, batch)) = net.mail.pop_front() {
+        } else if let Some((from, to, batch)) = net.in_flight.pop_front() {
             let now = net.clock(to);
             net.host(to).receive(StoreId(from), batch, now).unwrap();
         } else {
@@ -122,18 +122,18 @@ fn a_snapshot_and_the_entries_after_it_are_taken_in_one_turn() {
     append.set_msg_type(MessageType::MsgAppend);
     let messages = vec![(GROUP, PeerMessage::Raft(append))];
     let now = net.clock(other);
-    let heartbeat = net.mail.iter().rev().find(|mail| mail.0 == leader).map(|mail| mail.2.heartbeat);
+    let heartbeat = net.in_flight.iter().rev().find(|mail| mail.0 == leader).map(|mail| mail.2.heartbeat);
     let batch = PeerBatch { heartbeat: heartbeat.unwrap_or_default(), messages };
     net.host(other).receive(StoreId(leader), batch, now).unwrap();
     net.turn(other);
     assert_eq!(net.hosts[&other].log().ends(GROUP).unwrap().1, next);
     assert_eq!(net.hosts[&other].status(GROUP).unwrap().applied_index, next);
     net.ticks(30);
-    net.same_everywhere(&[1, 2, 3]);
+    net.assert_replicas_equal(&[1, 2, 3]);
 }
 
 #[test]
-fn a_replica_that_waits_for_its_first_snapshot_elects_nobody() {
+fn replica_awaiting_its_first_snapshot_does_not_vote() {
     let mut net = Net::new(&[9], &[], false);
     let now = net.clock(9);
     let mut said = Vec::new();
@@ -151,7 +151,7 @@ fn a_replica_that_waits_for_its_first_snapshot_elects_nobody() {
 }
 
 #[test]
-fn a_first_voter_that_was_down_when_the_group_was_founded_gets_it_later() {
+fn initial_voter_offline_at_group_creation_catches_up() {
     let mut net = Net::new(&[], &[], false);
     for id in [1, 2] {
         net.start(id);
@@ -163,7 +163,7 @@ fn a_first_voter_that_was_down_when_the_group_was_founded_gets_it_later() {
     assert!(net.hosts.values().all(|host| host.status(GROUP).unwrap().asleep), "without the third");
     net.start(3);
     net.ticks(30);
-    net.same_everywhere(&[1, 2, 3]);
+    net.assert_replicas_equal(&[1, 2, 3]);
 }
 
 impl Net {
@@ -177,7 +177,7 @@ impl Net {
 /// Two of three stores are permanently lost. The survivor may or may not be the leader, and may or may not
 /// have a snapshot.
 #[test]
-fn the_last_copy_of_a_group_goes_on_alone_and_gets_others() {
+fn last_replica_recovers_alone_and_gains_new_members() {
     for (left, snapshot) in [(1, false), (2, true), (3, false), (1, true)] {
         let mut net = Net::new(&[1, 2, 3, 4, 5], &[], false);
         for id in 1..4 {
@@ -217,7 +217,7 @@ fn the_last_copy_of_a_group_goes_on_alone_and_gets_others() {
         net.want(GROUP, &[left, 4, 5], None);
         net.ticks(50);
         assert_eq!(net.hosts[&left].status(GROUP).unwrap().membership.voters, stores(&[left, 4, 5]));
-        net.same_everywhere(&[left, 4, 5]);
+        net.assert_replicas_equal(&[left, 4, 5]);
         net.crash(left);
         let next = net.elect();
         assert_eq!(net.write(next, 4, "a=4"), "=3");

@@ -7,11 +7,11 @@ use super::*;
 
 /// Committed entries are acknowledged, and can be read, before newer entries are even written to the log.
 #[test]
-fn a_turn_answers_before_it_writes() {
-    let (mut net, leader, follower) = led();
+fn turn_replies_before_it_writes_the_log() {
+    let (mut net, leader, follower) = group_with_leader();
     let first = net.propose(leader, 2, "a=2");
     net.turn(leader);
-    while let Some((from, to, batch)) = net.mail.pop_front() {
+    while let Some((from, to, batch)) = net.in_flight.pop_front() {
         let now = net.clock(to);
         net.host(to).receive(StoreId(from), batch, now).unwrap();
         if to == follower {
@@ -32,7 +32,7 @@ fn a_turn_answers_before_it_writes() {
 }
 
 #[test]
-fn reads_are_confirmed_by_the_others() {
+fn reads_are_confirmed_by_followers() {
     let mut net = Net::new(&[1, 2, 3], &[GROUP], false);
     let leader = net.elect();
     let now = net.clock(leader);
@@ -49,7 +49,7 @@ fn reads_are_confirmed_by_the_others() {
 }
 
 #[test]
-fn a_lease_ends_before_another_can_lead() {
+fn lease_expires_before_another_store_can_lead() {
     let mut net = Net::new(&[1, 2, 3], &[GROUP], true);
     let leader = net.elect();
     let now = net.clock(leader);
@@ -76,7 +76,7 @@ fn a_lease_ends_before_another_can_lead() {
 
 /// A restarted store may have promised a leader not to elect another one, and does not remember that promise.
 #[test]
-fn who_was_just_restarted_does_not_stand_before_a_lease_is_over() {
+fn restarted_store_does_not_campaign_until_lease_expires() {
     let mut net = Net::new(&[1, 2, 3], &[GROUP], true);
     let leader = net.elect();
     net.write(leader, 1, "a=1");

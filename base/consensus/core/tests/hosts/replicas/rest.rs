@@ -8,7 +8,7 @@ use super::*;
 /// Advances time as an idle shell does: all ticks but the last are skipped in one step, and each store counts
 /// its own ticks.
 #[test]
-fn at_rest_time_passes_in_steps_from_heartbeat_to_heartbeat() {
+fn idle_stores_wake_only_for_heartbeats() {
     let mut net = Net::new(&[1, 2, 3], &[GROUP], false);
     let leader = net.elect();
     net.ticks(40);
@@ -56,7 +56,7 @@ fn at_rest_time_passes_in_steps_from_heartbeat_to_heartbeat() {
 
 /// Checks invariant CS-5.
 #[test]
-fn a_store_whose_ticks_are_held_is_still_heard() {
+fn store_with_skipped_ticks_still_sends_heartbeats() {
     let mut net = Net::new(&[1, 2, 3], &[GROUP], false);
     let leader = net.elect();
     net.ticks(40);
@@ -78,13 +78,13 @@ fn a_store_whose_ticks_are_held_is_still_heard() {
 /// All replicas are asleep, so unless the deposed leader wakes up, none of them would notice that the group
 /// has no leader.
 #[test]
-fn a_leader_that_is_deposed_in_its_sleep_wakes() {
+fn sleeping_leader_wakes_when_deposed() {
     let mut net = Net::new(&[1, 2, 3], &[GROUP], false);
     let leader = net.elect();
     net.ticks(40);
     assert!(net.hosts.values().all(|host| host.status(GROUP).unwrap().asleep));
     let other = leader % 3 + 1;
-    while net.mail.is_empty() {
+    while net.in_flight.is_empty() {
         net.host(other).tick().unwrap();
         net.turn(other);
     }
@@ -92,7 +92,7 @@ fn a_leader_that_is_deposed_in_its_sleep_wakes() {
     let term = net.hosts[&leader].status(GROUP).unwrap().term + 1;
     let mut late = eraftpb::Message { from: other, to: leader, term, ..eraftpb::Message::default() };
     late.set_msg_type(MessageType::MsgAppendResponse);
-    let mail = net.mail.iter_mut().find(|mail| mail.1 == leader).unwrap();
+    let mail = net.in_flight.iter_mut().find(|mail| mail.1 == leader).unwrap();
     mail.2.messages.push((GROUP, PeerMessage::Raft(late)));
     net.settle();
     assert_eq!(net.leader_of(GROUP), None);
@@ -100,7 +100,7 @@ fn a_leader_that_is_deposed_in_its_sleep_wakes() {
 }
 
 #[test]
-fn many_groups_at_rest_say_nothing_but_that_they_are_there() {
+fn many_idle_groups_send_only_heartbeats() {
     let groups: Vec<GroupId> = (0..256).map(GroupId).collect();
     let mut net = Net::new(&[1, 2, 3], &groups, false);
     net.settle();
@@ -142,7 +142,7 @@ fn a_restarted_leader_of_a_sleeping_group_is_noticed() {
     let next = net.leader_of(GROUP).expect("a leader");
     net.write(next, 1, "a=1");
     net.ticks(5);
-    net.same_everywhere(&[1, 2, 3]);
+    net.assert_replicas_equal(&[1, 2, 3]);
 }
 
 #[test]
@@ -157,5 +157,5 @@ fn damaged_state_is_found_when_the_group_goes_to_sleep() {
     net.crash(follower);
     net.start(follower);
     net.ticks(40);
-    net.same_everywhere(&[1, 2, 3]);
+    net.assert_replicas_equal(&[1, 2, 3]);
 }

@@ -13,7 +13,7 @@ const ROWS: u64 = 150;
 /// once per step, killing the host after that step.
 fn with_a_kill_after_each_step(story: impl Fn(&mut Net, u64, u64)) {
     let run = |kill_at| {
-        let (mut net, leader, follower) = led();
+        let (mut net, leader, follower) = group_with_leader();
         for n in 2..ROWS {
             net.propose(leader, n, &format!("k{n}=old"));
         }
@@ -31,7 +31,7 @@ fn with_a_kill_after_each_step(story: impl Fn(&mut Net, u64, u64)) {
 }
 
 #[test]
-fn a_follower_that_is_behind_gets_the_state_of_a_snapshot() {
+fn lagging_follower_is_restored_from_a_snapshot() {
     with_a_kill_after_each_step(|net, leader, follower| {
         net.crash(follower);
         net.write(leader, ROWS, "k2=new");
@@ -39,12 +39,12 @@ fn a_follower_that_is_behind_gets_the_state_of_a_snapshot() {
         net.settle();
         net.start(follower);
         net.ticks(40);
-        net.same_everywhere(&[1, 2, 3]);
+        net.assert_replicas_equal(&[1, 2, 3]);
     });
 }
 
 #[test]
-fn a_replica_that_is_removed_leaves_no_rows_and_can_come_back() {
+fn removed_replica_leaves_no_rows_and_can_rejoin() {
     with_a_kill_after_each_step(|net, _, follower| {
         let others: Vec<u64> = (1..=3).filter(|&id| id != follower).collect();
         net.want(GROUP, &others, None);
@@ -53,7 +53,7 @@ fn a_replica_that_is_removed_leaves_no_rows_and_can_come_back() {
         assert_eq!(rows(net.hosts[&follower].state().table(GROUP)), []);
         net.want(GROUP, &[1, 2, 3], None);
         net.ticks(40);
-        net.same_everywhere(&[1, 2, 3]);
+        net.assert_replicas_equal(&[1, 2, 3]);
     });
 }
 
@@ -76,7 +76,7 @@ fn a_state_that_differs_from_the_leaders_is_rebuilt() {
             net.start(follower);
             net.write(leader, ROWS, "k2=new");
             net.ticks(60);
-            net.same_everywhere(&[1, 2, 3]);
+            net.assert_replicas_equal(&[1, 2, 3]);
         });
     }
 }
