@@ -5,8 +5,8 @@ pub struct RequestHeader {
     /// Protocol version of the sender (`eggs_proto::limits::PROTOCOL_VERSION`).
     #[prost(uint32, tag = "1")]
     pub version: u32,
-    /// A store's hybrid logical clock, a client's latest time heard from servers, 0 from daemons to the registry; the receiver's
-    /// clock never falls behind it.
+    /// A store's hybrid logical clock, a client's latest time heard from servers, 0 from daemons to the
+    /// registry; the receiver's clock never falls behind it.
     #[prost(fixed64, tag = "2")]
     pub time: u64,
     /// 16 bytes; empty only in the registry's `Hello`.
@@ -21,8 +21,8 @@ pub struct RequestHeader {
     /// The cluster secret: requests only daemons may make (coordinator steps, registration).
     #[prost(bytes = "bytes", tag = "6")]
     pub secret: ::prost::bytes::Bytes,
-    /// The sender does not reach the leader: a replica that does not lead is to pass the request on to it. Block services and
-    /// daemons of 0.2.0 ignore this.
+    /// The sender does not reach the leader: a replica that does not lead is to pass the request on to it. Block
+    /// services and daemons of 0.2.0 ignore this.
     #[prost(bool, tag = "7")]
     pub pass_on: bool,
     /// A replica has passed the request on. It goes no further.
@@ -69,8 +69,8 @@ pub struct Error {
     #[prost(enumeration = "ErrorCause", tag = "6")]
     pub cause: i32,
 }
-/// Attributes of an inode. Absent optional fields do not apply to its type. `mtime`, `atime` and `born_at` are what people set:
-/// signed nanoseconds in two's complement, so that they can be before 1970.
+/// Attributes of an inode. Absent optional fields do not apply to its type. `mtime`, `atime` and `born_at` are
+/// what people set: signed nanoseconds in two's complement, so that they can be before 1970.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Attributes {
     #[prost(fixed64, tag = "1")]
@@ -101,14 +101,15 @@ pub struct Attributes {
     /// When the inode was made.
     #[prost(fixed64, tag = "12")]
     pub created_at: u64,
-    /// Set for a file with hard links. If `inode` is a link, all other fields are those of the version that it leads to.
+    /// Set for a file with hard links. If `inode` is a link, all other fields are those of the version that it
+    /// leads to.
     #[prost(message, optional, tag = "110")]
     pub linked: ::core::option::Option<Linked>,
     /// The same for all versions of a file that was saved over; 0: the inode stands for itself.
     #[prost(fixed64, tag = "13")]
     pub identity: u64,
-    /// When contents, attributes or name changed last; 0: not known. An inode does not learn that a directory of another shard
-    /// has given it a name.
+    /// When contents, attributes or name changed last; 0: not known. An inode does not learn that a directory of
+    /// another shard has given it a name.
     #[prost(fixed64, tag = "14")]
     pub changed_at: u64,
     /// When the first version was made, or what the writer said; 0: as `created_at`.
@@ -126,7 +127,8 @@ pub struct Attributes {
     /// Set if the file has pieces: the size of its own spans, which are then not its contents.
     #[prost(uint64, optional, tag = "81")]
     pub own_size: ::core::option::Option<u64>,
-    /// Files: how much of `size` is holes, or 0 if it was written below level 4. It equals `size` only if the file has no data.
+    /// Files: how much of `size` is holes, or 0 if it was written below level 4. It equals `size` only if the
+    /// file has no data.
     #[prost(uint64, tag = "240")]
     pub hole_bytes: u64,
     /// The file was purged, and stays only for those that borrow from it.
@@ -135,8 +137,8 @@ pub struct Attributes {
     /// Devices: the number (`eggs_proto::Device`).
     #[prost(uint32, tag = "17")]
     pub device: u32,
-    /// Of an instant in the past: mode, owner, times and extended attributes may be those of a later one, since they have changed
-    /// too often to be known.
+    /// Of an instant in the past: mode, owner, times and extended attributes may be those of a later one, since
+    /// they have changed too often to be known.
     #[prost(bool, tag = "18")]
     pub later: bool,
     /// The areas that it is in, in ascending order.
@@ -145,9 +147,10 @@ pub struct Attributes {
     /// Not 0: the directory that has taken the place of this one, and has its settings.
     #[prost(fixed64, tag = "235")]
     pub successor: u64,
-    /// In answers to reads of the present, while the inode's shard has readers: the directory of that shard whose shared hold covers these
-    /// attributes. A directory is its own. 0: none does, as for files with several names. Not covered: `held_until`, `in_use_until`, `own_size`,
-    /// `areas`, and that an inode without a living name is purged.
+    /// In answers to reads of the present, while the inode's shard has readers: the directory of that shard
+    /// whose shared hold covers these attributes. A directory is its own. 0: none does, as for files with
+    /// several names. Not covered: `held_until`, `in_use_until`, `own_size`, `areas`, and that an inode without
+    /// a living name is purged.
     #[prost(fixed64, tag = "320")]
     pub home: u64,
     /// As `in_use_until`, of the clients that are changing the file.
@@ -186,8 +189,8 @@ pub struct NewAttributes {
     pub mtime: ::core::option::Option<u64>,
 }
 /// More that the writer may say. `NewAttributes` gets no fields: programs write all of them, and copy it.
-/// Until the shard has level 2, extended attributes are refused with UnsupportedVersion, and the others are ignored. Directories
-/// have neither `born_at` nor `identity`.
+/// Until the shard has level 2, extended attributes are refused with UnsupportedVersion, and the others are
+/// ignored. Directories have neither `born_at` nor `identity`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MoreAttributes {
     #[prost(fixed64, optional, tag = "1")]
@@ -197,12 +200,12 @@ pub struct MoreAttributes {
     /// Sorted by name.
     #[prost(message, repeated, tag = "3")]
     pub xattrs: ::prost::alloc::vec::Vec<ExtendedAttribute>,
-    /// Not 0: whose version this is. 0: that of the file it replaces, or its own. A replaced file whose inode is of another
-    /// shard counts as its own first version.
+    /// Not 0: whose version this is. 0: that of the file it replaces, or its own. A replaced file whose inode is
+    /// of another shard counts as its own first version.
     #[prost(fixed64, tag = "4")]
     pub identity: u64,
-    /// Of a new directory, from level 3 on: it begins with the policy keep 0. Any writer may ask for this, since no past gets shorter.
-    /// Of a new file, from level 4 on: it is a placeholder, though it has contents.
+    /// Of a new directory, from level 3 on: it begins with the policy keep 0. Any writer may ask for this, since
+    /// no past gets shorter. Of a new file, from level 4 on: it is a placeholder, though it has contents.
     #[prost(bool, tag = "200")]
     pub scratch: bool,
     /// Of a regular file that replaces one of its own shard, from level 4 on.
@@ -223,8 +226,8 @@ pub struct Policies {
     #[prost(message, optional, tag = "5")]
     pub retention: ::core::option::Option<Retention>,
 }
-/// How long the dead map keeps what died, as 0.1.0 had it. Both unset: for ever. Nothing goes by this: that is said in Retention,
-/// which a shard of level 2 writes too when this is set.
+/// How long the dead map keeps what died, as 0.1.0 had it. Both unset: for ever. Nothing goes by this: that is
+/// said in Retention, which a shard of level 2 writes too when this is set.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotPolicy {
     #[prost(uint64, optional, tag = "1")]
@@ -237,11 +240,13 @@ pub struct SnapshotPolicy {
 pub struct Retention {
     #[prost(message, optional, tag = "1")]
     pub kept: ::core::option::Option<Kept>,
-    /// What was set before and still holds, so that a mistake can be mended: of both the one that keeps more counts.
+    /// What was set before and still holds, so that a mistake can be mended: of both the one that keeps more
+    /// counts.
     #[prost(message, repeated, tag = "2")]
     pub before: ::prost::alloc::vec::Vec<FormerKept>,
-    /// The policy `share`: new files may have pieces, and so keep bytes of other files. It is off unless a directory above has it. It is
-    /// here because released programs rely on the fields of Policies (`eggs_proto::policy::shares`).
+    /// The policy `share`: new files may have pieces, and so keep bytes of other files. It is off unless a
+    /// directory above has it. It is here because released programs rely on the fields of Policies
+    /// (`eggs_proto::policy::shares`).
     #[prost(bool, optional, tag = "80")]
     pub share: ::core::option::Option<bool>,
     /// Here for the same reason.
@@ -273,11 +278,13 @@ pub struct Quota {
     /// Level 4: the fewest parity blocks of a new span.
     #[prost(uint32, optional, tag = "431")]
     pub parity_min: ::core::option::Option<u32>,
-    /// Level 4: `history_bytes` spares what was made before this time, at which a handover has brought it to this tree.
+    /// Level 4: `history_bytes` spares what was made before this time, at which a handover has brought it to
+    /// this tree.
     #[prost(fixed64, tag = "510")]
     pub handed_at: u64,
 }
-/// When spans move to a bucket (`eggs_proto::tiers`). A word that is unset is inherited. Ages count from publication; 2^64 - 1 is never.
+/// When spans move to a bucket (`eggs_proto::tiers`). A word that is unset is inherited. Ages count from
+/// publication; 2^64 - 1 is never.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Tiers {
     /// Spans of this age are copied to a bucket.
@@ -290,7 +297,8 @@ pub struct Tiers {
     #[prost(bool, optional, tag = "3")]
     pub spill: ::core::option::Option<bool>,
 }
-/// A word that is unset is inherited. If no directory above has it either, all is kept, and no snapshots are made.
+/// A word that is unset is inherited. If no directory above has it either, all is kept, and no snapshots are
+/// made.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Kept {
     /// Every instant of that time can be read; 2^64 - 1: of all time.
@@ -307,8 +315,9 @@ pub struct Kept {
     /// The janitor locks these snapshots until they end. From level 4 on.
     #[prost(bool, optional, tag = "270")]
     pub locked: ::core::option::Option<bool>,
-    /// These three from level 4 on. For them and for `Retention.versioning`, see `eggs_proto::versions`.
-    /// Under versioning, a version stays this long after its death, whatever `keep_ns` and `versions` say. 2^64 - 1, or unset everywhere: forever.
+    /// These three from level 4 on. For them and for `Retention.versioning`, see `eggs_proto::versions`. Under
+    /// versioning, a version stays this long after its death, whatever `keep_ns` and `versions` say. 2^64 - 1,
+    /// or unset everywhere: forever.
     #[prost(uint64, optional, tag = "520")]
     pub noncurrent_ns: ::core::option::Option<u64>,
     /// The janitor deletes files of this age. 2^64 - 1: never.
@@ -328,7 +337,8 @@ pub struct FormerKept {
 /// On what grounds dead entries are removed. The shard checks what it can of it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Removal {
-    /// Instants of all snapshots. Those at which nothing of the directory is missing can still be read afterwards.
+    /// Instants of all snapshots. Those at which nothing of the directory is missing can still be read
+    /// afterwards.
     #[prost(fixed64, repeated, tag = "1")]
     pub pinned: ::prost::alloc::vec::Vec<u64>,
     /// When the collector read them; 0: people purge the entries.
@@ -538,8 +548,8 @@ pub struct OtherName {
     #[prost(fixed64, tag = "3")]
     pub died_at: u64,
 }
-/// A request or its reply, on a stream that carries many calls. Replies come in any order. A server that ends the stream without an error has
-/// not begun the requests that it has not answered.
+/// A request or its reply, on a stream that carries many calls. Replies come in any order. A server that ends
+/// the stream without an error has not begun the requests that it has not answered.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Envelope {
     /// The reply has that of its request.
@@ -549,10 +559,12 @@ pub struct Envelope {
     #[prost(bytes = "bytes", optional, tag = "2")]
     pub message: ::core::option::Option<::prost::bytes::Bytes>,
 }
-/// What is below a directory, or what one file adds to that (`eggs_proto::totals`). Sums wrap, so every addition can be taken back.
+/// What is below a directory, or what one file adds to that (`eggs_proto::totals`). Sums wrap, so every
+/// addition can be taken back.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Totals {
-    /// These four count living names. Files are all but directories and symlinks, and `bytes` are their sizes as they are read.
+    /// These four count living names. Files are all but directories and symlinks, and `bytes` are their sizes as
+    /// they are read.
     #[prost(uint64, tag = "1")]
     pub files: u64,
     #[prost(uint64, tag = "2")]
@@ -587,7 +599,8 @@ pub struct Grant {
     #[prost(enumeration = "UserRole", tag = "2")]
     pub role: i32,
 }
-/// Lets one user have what lists no areas itself (`eggs_proto::ticket`). Shards answer tickets, and requests show them.
+/// Lets one user have what lists no areas itself (`eggs_proto::ticket`). Shards answer tickets, and requests
+/// show them.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Ticket {
     #[prost(enumeration = "TicketKind", tag = "1")]
@@ -596,7 +609,8 @@ pub struct Ticket {
     pub subject: u64,
     #[prost(fixed64, tag = "3")]
     pub seal: u64,
-    /// Level 4, of an identity: the ticket is good while its user may write in this area. A request need not repeat it.
+    /// Level 4, of an identity: the ticket is good while its user may write in this area. A request need not
+    /// repeat it.
     #[prost(uint64, tag = "430")]
     pub area: u64,
 }
@@ -723,7 +737,8 @@ pub struct NewVersion {
 /// What an entry of a file has as a version of its name. Most entries have none of this.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VersionState {
-    /// Not 0: when it became a version, before DropVersion brought it back or it moved to the other name of its key. 0: its `created_at`.
+    /// Not 0: when it became a version, before DropVersion brought it back or it moved to the other name of its
+    /// key. 0: its `created_at`.
     #[prost(fixed64, tag = "1")]
     pub since: u64,
     /// Of a dead entry: it is a delete marker. It owns an empty file, and no instant shows it.
@@ -778,7 +793,8 @@ pub enum ErrorCause {
     UnknownOperation = 1,
     /// This host of the registry is in no cluster yet.
     NoCluster = 2,
-    /// With BUSY: the leader makes progress, but other bulk writes are ahead. This try has done nothing. Ask the same host again.
+    /// With BUSY: the leader makes progress, but other bulk writes are ahead. This try has done nothing. Ask the
+    /// same host again.
     Overloaded = 390,
 }
 impl ErrorCause {
@@ -809,7 +825,8 @@ impl ErrorCause {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum Inheritance {
-    /// A file with an `identity` loses what S3 has noted, because mounts of 0.3.0 pass that on to other contents.
+    /// A file with an `identity` loses what S3 has noted, because mounts of 0.3.0 pass that on to other
+    /// contents.
     Unspecified = 0,
     Nothing = 1,
     /// The file gets mode, owner and ACL of the regular file that it replaces.
@@ -912,7 +929,8 @@ impl TicketKind {
         }
     }
 }
-/// What the cluster may choose for a span, now and later (`eggs_proto::hardware`). Only exact spans exist below level 5.
+/// What the cluster may choose for a span, now and later (`eggs_proto::hardware`). Only exact spans exist
+/// below level 5.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum Fit {
@@ -944,11 +962,12 @@ impl Fit {
         }
     }
 }
-/// Reads committed entries, or a snapshot, of the groups that a store leads. It has all that was committed before it was sent.
-/// Needs the cluster secret.
+/// Reads committed entries, or a snapshot, of the groups that a store leads. It has all that was committed
+/// before it was sent. Needs the cluster secret.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReadLog {
-    /// The reply has a part for the first group, with an entry if there is one. It may have parts for the others.
+    /// The reply has a part for the first group, with an entry if there is one. It may have parts for the
+    /// others.
     #[prost(message, repeated, tag = "1")]
     pub groups: ::prost::alloc::vec::Vec<LogCursor>,
     /// Instead of `groups`.
@@ -1049,8 +1068,8 @@ pub struct StoredRow {
     #[prost(bytes = "bytes", tag = "2")]
     pub value: ::prost::bytes::Bytes,
 }
-/// Reads the rows of the registry that a backup has: no stores, groups, history or keys of disks. Answers registry_rows. Needs the
-/// cluster secret.
+/// Reads the rows of the registry that a backup has: no stores, groups, history or keys of disks. Answers
+/// registry_rows. Needs the cluster secret.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReadRegistry {
     /// If the rows still have this digest, the reply has none.
@@ -1135,7 +1154,8 @@ pub struct BackupManifest {
 pub struct BackupGroup {
     #[prost(uint32, tag = "1")]
     pub group: u32,
-    /// The rows of a snapshot, and the last entry that it covers. Unset: the log begins with the founding of the group.
+    /// The rows of a snapshot, and the last entry that it covers. Unset: the log begins with the founding of the
+    /// group.
     #[prost(message, optional, tag = "2")]
     pub base: ::core::option::Option<BackupRun>,
     #[prost(uint64, tag = "3")]
@@ -1218,7 +1238,8 @@ pub struct BackupSettings {
     /// Set from a restore until an admin resumes collection. The janitor gives up no disk meanwhile.
     #[prost(message, optional, tag = "300")]
     pub unreviewed: ::core::option::Option<UnreviewedRestore>,
-    /// The latest backup that has changes which the cluster lacks, until an admin discards it or ends the review of a restore.
+    /// The latest backup that has changes which the cluster lacks, until an admin discards it or ends the review
+    /// of a restore.
     #[prost(message, optional, tag = "610")]
     pub newer: ::core::option::Option<NewerBackup>,
     /// Backups of other lines up to this cut were restored, or given up by an admin.
@@ -1255,7 +1276,8 @@ pub struct UnreviewedRestore {
     /// The logins and access keys of the backup still work.
     #[prost(bool, tag = "2")]
     pub has_old_secret: bool,
-    /// A backup has turned up since, which is newer than all that the restore has seen. The review does not give it up.
+    /// A backup has turned up since, which is newer than all that the restore has seen. The review does not give
+    /// it up.
     #[prost(bool, tag = "610")]
     pub has_missed_newer: bool,
 }
@@ -1364,13 +1386,14 @@ pub struct BackupPlace {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Steps {
-    /// At most STEPS_MAX, of STEPS_BYTES_MAX together. Each needs the cluster secret.
+    /// At most `STEPS_MAX` requests, with a total size of at most `STEPS_BYTES_MAX`. Each requires the cluster
+    /// secret.
     #[prost(message, repeated, tag = "1")]
     pub requests: ::prost::alloc::vec::Vec<ShardRequest>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StepReply {
-    /// The place of the request in Steps.
+    /// The index of the request in `Steps`.
     #[prost(uint32, tag = "1")]
     pub index: u32,
     #[prost(message, optional, tag = "2")]
@@ -1380,10 +1403,10 @@ pub struct StepReply {
 pub struct ShardRequest {
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<RequestHeader>,
-    /// 0 to 255. A walk may go on into other shards the host leads.
+    /// The shard number, from 0 to 255. A walk may continue into other shards that the host leads.
     #[prost(uint32, tag = "2")]
     pub shard: u32,
-    /// Asks for shared holds. It counts only with a read of the present.
+    /// Requests shared holds (read delegations). Ignored unless the operation reads the current state.
     #[prost(message, optional, tag = "321")]
     pub share: ::core::option::Option<Share>,
     #[prost(
@@ -1410,7 +1433,7 @@ pub mod shard_request {
         Check(super::Check),
         #[prost(message, tag = "9")]
         Status(super::ShardStatus),
-        /// Reads change nothing; a write needs a session.
+        /// The only operation that changes state. Requires a session.
         #[prost(message, tag = "10")]
         Write(super::Write),
         #[prost(message, tag = "11")]
@@ -1427,7 +1450,7 @@ pub mod shard_request {
         TestLock(super::TestLock),
         #[prost(message, tag = "92")]
         ListKeys(super::ListKeys),
-        /// Of the janitor; they need the cluster secret.
+        /// Sent by the janitor. These operations require the cluster secret.
         #[prost(message, tag = "12")]
         ListFiles(super::ListFiles),
         #[prost(message, tag = "13")]
@@ -1436,14 +1459,14 @@ pub mod shard_request {
         ListGarbage(super::ListGarbage),
         #[prost(message, tag = "83")]
         ListMarked(super::ListMarked),
-        /// Of the writer of a file: its cookie says so.
+        /// Sent by the writer of a file, which the file's cookie identifies.
         #[prost(message, tag = "15")]
         StatEden(super::StatEden),
         #[prost(message, tag = "16")]
         GetPlaces(super::GetPlaces),
         #[prost(message, tag = "17")]
         ListPolicies(super::ListPolicies),
-        /// Of all shards that the host leads, whichever is named.
+        /// Covers all shards that the host leads, regardless of which shard the request names.
         #[prost(message, tag = "18")]
         ListDue(super::ListDue),
         #[prost(message, tag = "25")]
@@ -1452,7 +1475,7 @@ pub mod shard_request {
         GetTotals(super::GetTotals),
         #[prost(message, tag = "181")]
         ListChildren(super::ListChildren),
-        /// Of several shards, as ListDue.
+        /// Covers several shards, like `ListDue`.
         #[prost(message, tag = "182")]
         ListUntold(super::ListUntold),
         #[prost(message, tag = "280")]
@@ -1468,7 +1491,7 @@ pub struct ShardReply {
     /// Set if some of `ShardRequest.share` was granted.
     #[prost(message, optional, tag = "321")]
     pub shared: ::core::option::Option<Shared>,
-    /// For a user with grants: for what the answer names.
+    /// Tickets for the blocks that the reply refers to. Only sent to a user with grants.
     #[prost(message, repeated, tag = "200")]
     pub tickets: ::prost::alloc::vec::Vec<Ticket>,
     #[prost(
@@ -1544,41 +1567,43 @@ pub mod shard_reply {
         AwaitRecall(super::AwaitRecallReply),
     }
 }
-/// Resolves components from `start`. A symlink is not followed; it ends the walk.
+/// Resolves path components, starting at `start`. A symlink is not followed, and ends the walk.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Walk {
     #[prost(fixed64, tag = "1")]
     pub start: u64,
     #[prost(bytes = "bytes", repeated, tag = "2")]
     pub components: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
-    /// The instant to look at; 0 is now.
+    /// The instant to read at, or 0 for the current state.
     #[prost(fixed64, tag = "3")]
     pub at: u64,
-    /// Add the attributes of the inode the walk ends at.
+    /// Also return the attributes of the inode at which the walk ends.
     #[prost(bool, tag = "4")]
     pub want_attributes: bool,
-    /// Add its first spans, when it is a file.
+    /// Also return the first spans of the final inode, if it is a file.
     #[prost(bool, tag = "5")]
     pub want_spans: bool,
-    /// Also if it is a link: then they are those of `Attributes.linked.version`.
+    /// Return spans even if the final inode is a hard link. They are then the spans of
+    /// `Attributes.linked.version`.
     #[prost(bool, tag = "110")]
     pub knows_links: bool,
-    /// Moves whose outcome the asker knows (ResolveMove): what they lock is there, or is not there any more.
+    /// Moves whose outcome the caller has learned from `ResolveMove`. The entry that the move has locked is
+    /// still there (`not_moved`) or is no longer there (`moved`).
     #[prost(fixed64, repeated, tag = "6")]
     pub not_moved: ::prost::alloc::vec::Vec<u64>,
     #[prost(fixed64, repeated, tag = "7")]
     pub moved: ::prost::alloc::vec::Vec<u64>,
-    /// Exchanges whose outcome the asker knows: what they lock leads to something else.
+    /// Exchanges whose outcome the caller knows. The entry that each has locked now refers to a different inode.
     #[prost(message, repeated, tag = "20")]
     pub exchanged: ::prost::alloc::vec::Vec<Exchanged>,
     /// Another path to resolve with the same request, at the same instant. Its own `second` is ignored.
     #[prost(message, optional, boxed, tag = "21")]
     pub second: ::core::option::Option<::prost::alloc::boxed::Box<Walk>>,
-    /// As in TakeLease: the asker passes its own holds.
+    /// The caller's `TakeLease.token`, which lets the request bypass the caller's own holds.
     #[prost(fixed64, tag = "150")]
     pub token: u64,
 }
-/// As of `exchanged_at`, the name that `transaction` has locked leads to `target`.
+/// States that the name locked by `transaction` refers to `target` as of `exchanged_at`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Exchanged {
     #[prost(fixed64, tag = "1")]
@@ -1590,52 +1615,57 @@ pub struct Exchanged {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WalkReply {
-    /// How many components were resolved. Fewer than asked and no `stopped`: go on at `inode`'s shard.
+    /// Number of components that were resolved. If this is fewer than requested and `stopped` is unset, continue
+    /// the walk on the shard of `inode`.
     #[prost(uint32, tag = "1")]
     pub consumed: u32,
     #[prost(fixed64, tag = "2")]
     pub inode: u64,
-    /// Why the walk cannot go on at component `consumed`: NotFound, NotDirectory, or Collected when there was something at that
-    /// instant, or may have been (a ShardErrorCode). Collected also comes when the walk begins at an inode that was purged since.
+    /// Why the walk cannot continue at component `consumed` (a `ShardErrorCode`): `NotFound`, `NotDirectory`, or
+    /// `Collected` if an entry existed or may have existed at that instant. `Collected` is also returned if the
+    /// walk starts at an inode that has since been purged.
     #[prost(message, optional, tag = "3")]
     pub stopped: ::core::option::Option<Error>,
-    /// Of `inode`, when it is led here.
+    /// The attributes of `inode`, if this host leads its shard.
     #[prost(message, optional, tag = "4")]
     pub attributes: ::core::option::Option<Attributes>,
     #[prost(message, repeated, tag = "5")]
     pub spans: ::prost::alloc::vec::Vec<Span>,
-    /// The spans above are all of the file.
+    /// `spans` contains all spans of the file.
     #[prost(bool, tag = "6")]
     pub all_spans: bool,
-    /// Of a file with pieces, instead of these two. A program that does not know pieces asks for the spans, and is refused.
+    /// Replaces `spans` and `all_spans` for a file with pieces. A program that does not support pieces then
+    /// requests the spans, and that request is rejected.
     #[prost(message, optional, tag = "80")]
     pub composed: ::core::option::Option<Composed>,
-    /// Policies of the directories walked here (start included), nearer ones winning.
+    /// The merged policies of the directories walked by this request, including `start`. Nearer directories take
+    /// precedence.
     #[prost(message, optional, tag = "7")]
     pub policies: ::core::option::Option<Policies>,
-    /// The directory and created_at of the last edge resolved; 0 when none.
+    /// The directory and `created_at` of the last edge (directory entry) resolved, or 0 if none was resolved.
     #[prost(fixed64, tag = "8")]
     pub directory: u64,
     #[prost(fixed64, tag = "9")]
     pub created_at: u64,
-    /// Not 0: component `consumed` is locked by this transaction, which moves it to another directory, or exchanges it with
-    /// another name. Whether it is still there is known to the coordinator.
+    /// If not 0, the transaction that has locked component `consumed` to move it to another directory or
+    /// exchange it with another name. The coordinator knows whether the entry is still there.
     #[prost(fixed64, tag = "10")]
     pub locked_by: u64,
-    /// Of a directory at which a walk of now ends.
+    /// Placement of new subdirectories, if a walk of the current state ends at a directory.
     #[prost(enumeration = "Placing", tag = "11")]
     pub placing: i32,
-    /// The answer to `Walk.second`. Unset if the host refuses that walk, does not lead the shard where it begins, or runs an earlier
-    /// version: then the asker sends it as a request of its own.
+    /// The reply to `Walk.second`. Unset if the host rejects that walk, does not lead the shard where it starts,
+    /// or runs an earlier version. The caller then sends that walk as a separate request.
     #[prost(message, optional, boxed, tag = "12")]
     pub second: ::core::option::Option<::prost::alloc::boxed::Box<WalkReply>>,
-    /// The latest created_at of the edges resolved, if that is later than `created_at`: a directory on the way was moved there.
+    /// The latest `created_at` of all resolved edges, if it is later than `created_at`. This means that a
+    /// directory on the path was moved there.
     #[prost(fixed64, tag = "240")]
     pub moved_at: u64,
-    /// Of the last edge resolved, in a walk of now.
+    /// Version state of the last edge resolved. Only set in a walk of the current state.
     #[prost(message, optional, tag = "520")]
     pub version: ::core::option::Option<VersionState>,
-    /// Of the last edge, in a walk of now.
+    /// Key state of the last edge. Only set in a walk of the current state.
     #[prost(message, optional, tag = "622")]
     pub key_state: ::core::option::Option<KeyState>,
 }
@@ -1643,10 +1673,13 @@ pub struct WalkReply {
 pub struct Stat {
     #[prost(fixed64, tag = "1")]
     pub inode: u64,
-    /// The attributes it had at this instant; 0 is now. They are known for snapshots, for the grace, and for the last 16 changes
-    /// of each inode; otherwise the next ones that are known are shown.
-    /// `atime`, `parent` and policies are those of now; `changed_at` is 0 when only a later one is
-    /// known, and `mtime` of a directory is 0 when it has changed since. The same holds in List and Walk.
+    /// Return the attributes that the inode had at this instant, or the current attributes if 0. Past attributes
+    /// are kept for snapshots, for the grace period, and for the last 16 changes of each inode. For other
+    /// instants, the next known attributes are returned.
+    ///
+    /// `atime`, `parent` and the policies always have their current values. `changed_at` is 0 if only a later
+    /// value is known, and the `mtime` of a directory is 0 if it has changed since. The same rules apply to
+    /// `List` and `Walk`.
     #[prost(fixed64, tag = "2")]
     pub at: u64,
 }
@@ -1659,15 +1692,17 @@ pub struct StatReply {
 pub struct GetSpans {
     #[prost(fixed64, tag = "1")]
     pub file: u64,
-    /// First span returned is the one that holds this offset.
+    /// The first span returned is the span that contains this offset.
     #[prost(uint64, tag = "2")]
     pub offset: u64,
     #[prost(uint32, tag = "3")]
     pub limit: u32,
-    /// Also of a file in writing, the span in progress as its last. Of the janitor; needs the cluster secret.
+    /// Also accept a file that is still being written, and return its span in progress last. Used by the
+    /// janitor, and requires the cluster secret.
     #[prost(bool, tag = "4")]
     pub in_writing: bool,
-    /// The asker looks at `GetSpansReply.own_size`. Others are refused a file with pieces, whose spans are not its contents.
+    /// The caller checks `GetSpansReply.own_size`. Without this flag, a request for a file with pieces is
+    /// rejected, because the spans of such a file are not its contents.
     #[prost(bool, tag = "80")]
     pub knows_pieces: bool,
 }
@@ -1677,7 +1712,7 @@ pub struct GetSpansReply {
     pub spans: ::prost::alloc::vec::Vec<Span>,
     #[prost(bool, tag = "2")]
     pub more: bool,
-    /// As in Attributes. A file can lose its pieces between two requests, and never gets any.
+    /// See `Attributes.own_size`. A file can lose its pieces between two requests, but never gains any.
     #[prost(uint64, optional, tag = "80")]
     pub own_size: ::core::option::Option<u64>,
 }
@@ -1685,20 +1720,21 @@ pub struct GetSpansReply {
 pub struct List {
     #[prost(fixed64, tag = "1")]
     pub directory: u64,
-    /// The dead map instead of the living one.
+    /// List the dead map (deleted and replaced entries) instead of the living map.
     #[prost(bool, tag = "2")]
     pub dead: bool,
-    /// Exclusive start: entries after this name (and, in the dead map, after this death of it).
+    /// Exclusive start: list the entries after this name and, in the dead map, after the name's death at
+    /// `after_died_at`.
     #[prost(bytes = "bytes", tag = "3")]
     pub after_name: ::prost::bytes::Bytes,
     #[prost(fixed64, tag = "4")]
     pub after_died_at: u64,
     #[prost(uint32, tag = "5")]
     pub limit: u32,
-    /// Living map: as of this instant; 0 is now.
+    /// For the living map, the instant to list at, or 0 for the current state.
     #[prost(fixed64, tag = "6")]
     pub at: u64,
-    /// Dead map: only what died in \[since, until); 0 is unbounded.
+    /// For the dead map, list only entries that died in `[since, until)`. 0 means unbounded.
     #[prost(fixed64, tag = "7")]
     pub since: u64,
     #[prost(fixed64, tag = "8")]
@@ -1709,59 +1745,66 @@ pub struct List {
     /// Only names that start with this.
     #[prost(bytes = "bytes", tag = "10")]
     pub prefix: ::prost::bytes::Bytes,
-    /// The asker goes on after `ListReply.looked_at` when a page ends between entries.
+    /// The caller can resume after `ListReply.looked_at`, so a page may end between entries.
     #[prost(bool, tag = "11")]
     pub goes_on: bool,
-    /// Living map of now: the asker walks a tree. Hosts of 0.2.0 ignore this.
+    /// Prefetch request from a caller that is walking a tree. Only for the current living map. Hosts running
+    /// 0.2.0 ignore this field.
     #[prost(message, optional, tag = "140")]
     pub ahead: ::core::option::Option<ListAhead>,
-    /// As in TakeLease: the asker passes its own holds.
+    /// The caller's `TakeLease.token`, which lets the request bypass the caller's own holds.
     #[prost(fixed64, tag = "150")]
     pub token: u64,
-    /// With `dead`: asks for `ListReply.changed` instead of entries. Hosts of 0.3.0 ignore this.
+    /// Requests `ListReply.changed` instead of entries. Only used with `dead`. Hosts running 0.3.0 ignore this
+    /// field.
     #[prost(message, optional, tag = "400")]
     pub changes: ::core::option::Option<ChangesWanted>,
-    /// Only these names. Hosts of 0.3.0 ignore this.
+    /// List only these names. Hosts running 0.3.0 ignore this field.
     #[prost(message, optional, tag = "401")]
     pub only: ::core::option::Option<NamesWanted>,
-    /// Dead map: also delete markers, which others must not take for deleted files.
+    /// For the dead map, also list delete markers. They are omitted by default, so that other callers do not
+    /// mistake them for deleted files.
     #[prost(bool, tag = "520")]
     pub with_markers: bool,
-    /// Dead map: the deaths of each name come newest first, and `after_died_at` goes on with older ones. Refused below level 4.
+    /// For the dead map, list the deaths of each name newest first, so that `after_died_at` resumes with older
+    /// deaths. Rejected below level 4.
     #[prost(bool, tag = "521")]
     pub newest_first: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChangesWanted {
-    /// The names that may differ between this instant and a later one. Changes below subdirectories do not count.
+    /// Return the names that may differ between this instant and a later instant. Changes inside subdirectories
+    /// do not count.
     #[prost(fixed64, tag = "1")]
     pub since: u64,
-    /// Not 0: only the names with a dead entry that died after `since`, and at this instant or before.
+    /// If not 0, return only the names that have a dead entry which died after `since` and no later than this
+    /// instant.
     #[prost(fixed64, tag = "2")]
     pub died_until: u64,
-    /// To continue: the `cursor` of the reply before.
+    /// The `cursor` of the previous reply, to continue the listing.
     #[prost(bytes = "bytes", tag = "3")]
     pub cursor: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NamesWanted {
-    /// At most `LISTED_NAMES_MAX`, in ascending order.
+    /// The names to list, in ascending order. At most `LISTED_NAMES_MAX`.
     #[prost(bytes = "bytes", repeated, tag = "1")]
     pub names: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChangedNames {
-    /// In no order. A name may come several times.
+    /// The changed names, unordered. A name may appear several times.
     #[prost(bytes = "bytes", repeated, tag = "1")]
     pub names: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
-    /// Empty: that was all.
+    /// Cursor for the next page. Empty on the last page.
     #[prost(bytes = "bytes", tag = "2")]
     pub cursor: ::prost::bytes::Bytes,
-    /// In the last page: the time of the first death after `died_until`, or 0 if no entry has died since.
+    /// Only on the last page: the time of the first death after `died_until`, or 0 if no entry has died since.
     #[prost(fixed64, tag = "3")]
     pub next_death: u64,
 }
-/// Asks for the directories that a walk enters next: depth first below the page, then `next` with what is below them.
+/// Prefetches the directories that a tree walk enters next: first the directories below the page, depth first,
+/// then the directories in `next` and their descendants.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListAhead {
     #[prost(fixed64, repeated, tag = "1")]
@@ -1790,7 +1833,7 @@ pub struct Entry {
     pub owned: bool,
     #[prost(message, optional, tag = "6")]
     pub attributes: ::core::option::Option<Attributes>,
-    /// Living map only: as WalkReply.locked_by.
+    /// Living map only. See `WalkReply.locked_by`.
     #[prost(fixed64, tag = "7")]
     pub locked_by: u64,
     /// Where the inode was before it was moved here, and where it was moved to.
@@ -1798,24 +1841,25 @@ pub struct Entry {
     pub came_from: ::core::option::Option<OtherName>,
     #[prost(message, optional, tag = "9")]
     pub went_to: ::core::option::Option<OtherName>,
-    /// Living map only: as in PutSmall. A listing of an instant has one only with `locked_by`: the name was there only if that
-    /// transaction had exchanged it by then.
+    /// Living map only. See `PutSmall.placeholder`. A historical listing includes a placeholder only together
+    /// with `locked_by`: the name existed only if that transaction had exchanged it by then.
     #[prost(bool, tag = "10")]
     pub placeholder: bool,
-    /// Dead map only: the login that has deleted, replaced or moved it. Empty in an open cluster, and if it died below level 3.
+    /// Dead map only: the login that deleted, replaced or moved the entry. Empty in an open cluster, and if the
+    /// entry died below level 3.
     #[prost(string, tag = "180")]
     pub ended_by: ::prost::alloc::string::String,
-    /// Dead map only: the size of the file that it owns, as the totals have it.
+    /// Dead map only: the size of the file that the entry owns, as counted in the totals.
     #[prost(uint64, tag = "181")]
     pub size: u64,
     #[prost(message, optional, tag = "520")]
     pub version: ::core::option::Option<VersionState>,
     #[prost(message, optional, tag = "622")]
     pub key_state: ::core::option::Option<KeyState>,
-    /// As in EdgeRow.
+    /// See `EdgeRow.dropped`.
     #[prost(message, repeated, tag = "623")]
     pub dropped: ::prost::alloc::vec::Vec<Interval>,
-    /// Clients set this: the version that is meant, if the entry has several.
+    /// Selects one version if the entry has several. Set by clients.
     #[prost(message, optional, tag = "624")]
     pub part: ::core::option::Option<Interval>,
 }
@@ -1825,24 +1869,30 @@ pub struct ListReply {
     pub entries: ::prost::alloc::vec::Vec<Entry>,
     #[prost(bool, tag = "2")]
     pub more: bool,
-    /// With `goes_on`, when a page ended between entries: the last name, and death of it, that was looked at.
+    /// The last name and death time that were scanned. Set if the request had `goes_on` and the page ended
+    /// between entries.
     #[prost(bytes = "bytes", tag = "3")]
     pub looked_at: ::prost::bytes::Bytes,
     #[prost(fixed64, tag = "4")]
     pub looked_at_died_at: u64,
-    /// Living map at an instant: names that may have been there, in this page. What they led to is not kept any more.
+    /// For a historical listing of the living map, the names in this page that may have existed. Their targets
+    /// are no longer recorded.
     #[prost(bytes = "bytes", repeated, tag = "5")]
     pub unknown: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
-    /// Dead map: a transaction may have locked a name of this shard. If it has moved that name, the death is not listed yet.
+    /// For the dead map: a transaction may have locked a name on this shard. If it has moved that name, the
+    /// name's death is not listed yet.
     #[prost(bool, tag = "6")]
     pub may_lack_moves: bool,
-    /// Some of the directories of `List.ahead`. Large ones, and those of other shards, are left out.
+    /// Some of the directories requested by `List.ahead`. Large directories and directories on other shards are
+    /// omitted.
     #[prost(message, repeated, tag = "140")]
     pub ahead: ::prost::alloc::vec::Vec<ListedAhead>,
-    /// With `List.changes`. Unset: the changes are not known, and only a whole listing can tell.
+    /// The reply to `List.changes`. Unset if the changes are not known, in which case only a full listing can
+    /// reveal them.
     #[prost(message, optional, tag = "400")]
     pub changed: ::core::option::Option<ChangedNames>,
-    /// Dead map: the directory has an index of its names by time, so `List.changes` is worth asking for.
+    /// For the dead map: the directory has an index of its names by time, so requesting `List.changes` is
+    /// worthwhile.
     #[prost(bool, tag = "401")]
     pub is_indexed: bool,
 }
@@ -1854,7 +1904,8 @@ pub struct OpenMany {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OpenManyReply {
-    /// In order; fewer than asked when they would not fit a message: ask again for the rest.
+    /// The results, in request order. If they do not all fit in one message, only the first are returned, and
+    /// the caller must request the rest again.
     #[prost(message, repeated, tag = "1")]
     pub inodes: ::prost::alloc::vec::Vec<Opened>,
 }
@@ -1865,24 +1916,25 @@ pub struct Opened {
     pub error: ::core::option::Option<Error>,
     #[prost(message, optional, tag = "2")]
     pub attributes: ::core::option::Option<Attributes>,
-    /// The first ones of a file …
+    /// The first spans of the file.
     #[prost(message, repeated, tag = "3")]
     pub spans: ::prost::alloc::vec::Vec<Span>,
-    /// … which are all.
+    /// `spans` contains all spans of the file.
     #[prost(bool, tag = "4")]
     pub all_spans: bool,
-    /// As in WalkReply.
+    /// See `WalkReply.composed`.
     #[prost(message, optional, tag = "80")]
     pub composed: ::core::option::Option<Composed>,
 }
-/// The published files of the shard in the order of their ids, living or dead.
+/// Lists the published files of the shard, living or dead, in id order.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListFiles {
     #[prost(fixed64, tag = "1")]
     pub after_file: u64,
     #[prost(uint32, tag = "2")]
     pub limit: u32,
-    /// From level 4 on: only the files with a span that no bucket has, and whose spans are of this instant or later.
+    /// Since level 4: list only files that have a span with no copy in a bucket, and whose spans date from this
+    /// instant or later.
     #[prost(fixed64, optional, tag = "280")]
     pub uncopied_since: ::core::option::Option<u64>,
 }
@@ -1892,7 +1944,7 @@ pub struct ListFilesReply {
     pub files: ::prost::alloc::vec::Vec<StoredFile>,
     #[prost(bool, tag = "2")]
     pub more: bool,
-    /// With `uncopied_since`: the next page begins after this file.
+    /// The file after which the next page begins. Only set if the request had `uncopied_since`.
     #[prost(fixed64, tag = "280")]
     pub looked_at: u64,
 }
@@ -1900,18 +1952,19 @@ pub struct ListFilesReply {
 pub struct StoredFile {
     #[prost(fixed64, tag = "1")]
     pub file: u64,
-    /// Of its own spans.
+    /// Size and CRC of the file's own spans.
     #[prost(uint64, tag = "2")]
     pub size: u64,
     #[prost(fixed32, tag = "3")]
     pub crc: u32,
-    /// Every block was there, and right; 0: not looked at yet.
+    /// When a scrub last found every block present and correct, or 0 if the file has not been scrubbed yet.
     #[prost(fixed64, tag = "4")]
     pub scrubbed_at: u64,
     #[prost(fixed64, tag = "5")]
     pub created_at: u64,
 }
-/// The files, also those in writing, that have under-spread spans of a shape, in the order of their ids. From level 3 on.
+/// Lists the files that have under-spread spans of the given shape, in id order. Includes files that are still
+/// being written. Requires level 3.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListUnderSpread {
     #[prost(message, optional, tag = "1")]
@@ -1928,7 +1981,8 @@ pub struct ListUnderSpreadReply {
     #[prost(bool, tag = "2")]
     pub more: bool,
 }
-/// The files, also in writing or left by their writers, that have blocks on a block service.
+/// Lists the files that have blocks on a block service. Includes files that are still being written or were
+/// abandoned by their writers.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListServiceFiles {
     #[prost(fixed64, tag = "1")]
@@ -1937,7 +1991,8 @@ pub struct ListServiceFiles {
     pub after_file: u64,
     #[prost(uint32, tag = "3")]
     pub limit: u32,
-    /// Also list the files in writing that have only reserved places there. All shards know this from level 6 on.
+    /// Also list unpublished files that have only reserved places on the block service. All shards support this
+    /// from level 6 on.
     #[prost(bool, tag = "700")]
     pub with_reserved: bool,
 }
@@ -1954,28 +2009,28 @@ pub struct ServiceFile {
     pub file: u64,
     #[prost(uint32, tag = "2")]
     pub blocks: u32,
-    /// It is published.
+    /// The file is published.
     #[prost(bool, tag = "3")]
     pub published: bool,
-    /// Of a file in writing.
+    /// The deadline, if the file is still being written.
     #[prost(fixed64, tag = "4")]
     pub deadline: u64,
-    /// Nobody writes it any more, nor has it a name: its blocks are garbage.
+    /// The file has no writer any more and no name, so its blocks are garbage.
     #[prost(bool, tag = "5")]
     pub expired: bool,
 }
-/// Blocks that nobody needs any more, with leave to erase them.
+/// Lists blocks that are no longer needed, with the certificates that permit erasing them.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListGarbage {
     #[prost(fixed64, tag = "1")]
     pub after_file: u64,
-    /// Blocks.
+    /// Maximum number of blocks to return.
     #[prost(uint32, tag = "2")]
     pub limit: u32,
-    /// Also loans, which count towards the limit.
+    /// Also list loans, which count towards the limit.
     #[prost(bool, tag = "80")]
     pub with_loans: bool,
-    /// Unset: no garbage waits.
+    /// The backup horizons that garbage must wait for. If unset, no garbage is held back.
     #[prost(message, optional, tag = "280")]
     pub horizon: ::core::option::Option<GarbageHorizon>,
 }
@@ -1983,21 +2038,23 @@ pub struct ListGarbage {
 pub struct ListGarbageReply {
     #[prost(message, repeated, tag = "1")]
     pub blocks: ::prost::alloc::vec::Vec<GarbageBlock>,
-    /// Go on after the last file that a block or loan names (all of that file's that fit are here).
+    /// More garbage follows. Continue after the last file named by a block or loan. The reply includes as much
+    /// of that file's garbage as fits.
     #[prost(bool, tag = "2")]
     pub more: bool,
     #[prost(message, repeated, tag = "80")]
     pub loans: ::prost::alloc::vec::Vec<GarbageLoan>,
-    /// With `with_loans`: ListMarked has something.
+    /// `ListMarked` would return files. Only set if the request had `with_loans`.
     #[prost(bool, tag = "81")]
     pub has_marked: bool,
-    /// With `with_loans`: as in CheckReply.
+    /// See `CheckReply.loans_unsure_since`. Only set if the request had `with_loans`.
     #[prost(fixed64, tag = "82")]
     pub loans_unsure_since: u64,
-    /// Some garbage waits for the horizon of the disks.
+    /// Some garbage is waiting for the backup horizon of the disks.
     #[prost(bool, tag = "280")]
     pub is_waiting: bool,
-    /// With `horizon` and `more`: go on after this file. The page may have no blocks and loans.
+    /// The file after which to continue, if the request had `horizon` and `more` is set. The page may contain no
+    /// blocks or loans.
     #[prost(fixed64, tag = "281")]
     pub looked_at: u64,
 }
@@ -2005,8 +2062,8 @@ pub struct ListGarbageReply {
 pub struct GarbageBlock {
     #[prost(fixed64, tag = "1")]
     pub file: u64,
-    /// 0: there is nothing to erase, and ForgetGarbage needs no proof. For an object that waits for the horizon of the buckets, that
-    /// moves it to a row which is not read until then.
+    /// If 0, there is nothing to erase, and `ForgetGarbage` needs no proof. For an object that is waiting for
+    /// the backup horizon of the buckets, `ForgetGarbage` moves it to a row that is not read until then.
     #[prost(fixed64, tag = "2")]
     pub block_service: u64,
     #[prost(fixed64, tag = "3")]
@@ -2014,8 +2071,8 @@ pub struct GarbageBlock {
     #[prost(bytes = "bytes", tag = "4")]
     pub certificate: ::prost::bytes::Bytes,
 }
-/// Where directories are and were, and what they say themselves of how long their past is kept. Of those that are not there nothing
-/// is answered.
+/// Returns the current and former parents of directories, and their own retention policies. Directories that
+/// do not exist are omitted from the reply.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetPlaces {
     #[prost(fixed64, repeated, tag = "1")]
@@ -2030,29 +2087,29 @@ pub struct GetPlacesReply {
 pub struct DirectoryPlaces {
     #[prost(fixed64, tag = "1")]
     pub directory: u64,
-    /// 0: it was removed.
+    /// The parent directory, or 0 if the directory was removed.
     #[prost(fixed64, tag = "2")]
     pub owner: u64,
     #[prost(message, repeated, tag = "3")]
     pub was_in: ::prost::alloc::vec::Vec<FormerParent>,
     #[prost(message, optional, tag = "4")]
     pub retention: ::core::option::Option<Retention>,
-    /// It has a policy of 0.1.0's and no other: everything is kept.
+    /// The directory has only a retention policy set by 0.1.0, so everything is kept.
     #[prost(bool, tag = "5")]
     pub keeps_all: bool,
-    /// It has words of its own on when spans move to a bucket.
+    /// The directory has its own policy for when spans move to a bucket.
     #[prost(bool, tag = "170")]
     pub has_tiers: bool,
-    /// Its own policy stores some spans on disks without parity.
+    /// The directory's own policy stores some spans on disks without parity.
     #[prost(bool, tag = "480")]
     pub lacks_parity: bool,
 }
-/// Directories that have a policy of their own on how long their past is kept, in the order of their ids.
+/// Lists the directories that have their own retention policy, in id order.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListPolicies {
     #[prost(fixed64, tag = "1")]
     pub after_directory: u64,
-    /// Those that have dead entries instead.
+    /// List the directories that have dead entries instead.
     #[prost(bool, tag = "2")]
     pub with_dead: bool,
 }
@@ -2060,23 +2117,25 @@ pub struct ListPolicies {
 pub struct ListPoliciesReply {
     #[prost(message, repeated, tag = "1")]
     pub directories: ::prost::alloc::vec::Vec<DirectoryPlaces>,
-    /// Go on after this directory; 0: that was all.
+    /// The directory after which to continue, or 0 on the last page.
     #[prost(fixed64, tag = "2")]
     pub looked_at: u64,
 }
-/// Directories with dead entries that the collector is to look at: those whose visit is not after `until`, the oldest first.
+/// Lists the directories whose dead entries the collector should check, because their visit is due by `until`.
+/// Oldest first.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListDue {
     #[prost(fixed64, tag = "1")]
     pub until: u64,
     #[prost(uint32, tag = "2")]
     pub limit: u32,
-    /// To continue: the last directory of the reply before, and its `last_visit`.
+    /// To continue a listing, pass the last directory of the previous reply and that reply's `last_visit`.
     #[prost(fixed64, tag = "3")]
     pub after_directory: u64,
     #[prost(fixed64, tag = "4")]
     pub after_visit: u64,
-    /// Only shards whose number leaves this remainder when divided by `share_count`; 0 of 0: all. Hosts of 0.3.0 ignore both.
+    /// Include only shards whose number modulo `share_count` equals `share_index`. If both are 0, all shards are
+    /// included. Hosts running 0.3.0 ignore both fields.
     #[prost(uint32, tag = "360")]
     pub share_index: u32,
     #[prost(uint32, tag = "361")]
@@ -2086,13 +2145,13 @@ pub struct ListDue {
 pub struct ListDueReply {
     #[prost(fixed64, repeated, tag = "1")]
     pub directories: ::prost::alloc::vec::Vec<u64>,
-    /// There are others.
+    /// More directories are due.
     #[prost(bool, tag = "2")]
     pub more: bool,
-    /// The visit of the last directory.
+    /// When the visit of the last listed directory was due.
     #[prost(fixed64, tag = "3")]
     pub last_visit: u64,
-    /// The visit of the first directory, which has waited longest.
+    /// When the visit of the first listed directory, which has waited longest, was due.
     #[prost(fixed64, tag = "4")]
     pub first_visit: u64,
     /// Shards in which CollectAttributes has work.
@@ -2116,7 +2175,7 @@ pub struct EdenFile {
     pub note: ::prost::alloc::string::String,
     #[prost(uint64, tag = "4")]
     pub size: u64,
-    /// Its writer is gone: the blocks may be erased.
+    /// The file no longer has a writer, so its blocks may be erased.
     #[prost(bool, tag = "5")]
     pub expired: bool,
 }
@@ -2127,7 +2186,8 @@ pub struct ListEdenReply {
     #[prost(bool, tag = "2")]
     pub more: bool,
 }
-/// How far a file in writing has come, for a process that continues it after its writer has ended.
+/// Returns the progress of an eden file (a file that is still being written), so that another process can
+/// continue it after its writer has exited.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StatEden {
     #[prost(fixed64, tag = "1")]
@@ -2137,7 +2197,7 @@ pub struct StatEden {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StatEdenReply {
-    /// Sum of the certified spans, and the CRC-32 of all of them.
+    /// Total size of the certified spans, and their combined CRC-32.
     #[prost(uint64, tag = "1")]
     pub size: u64,
     #[prost(fixed32, tag = "2")]
@@ -2145,14 +2205,14 @@ pub struct StatEdenReply {
     /// The span in progress: placed, and not certified yet.
     #[prost(message, optional, tag = "3")]
     pub pending: ::core::option::Option<Span>,
-    /// Where its blocks are to be written, with new certificates.
+    /// Where to write the blocks of the pending span, with new certificates.
     #[prost(message, repeated, tag = "4")]
     pub blocks: ::prost::alloc::vec::Vec<PlacedBlock>,
 }
 /// Checks the invariants of the shard (docs/internals/architecture.md, SH-\*) row by row.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Check {
-    /// Empty: from the beginning.
+    /// Where to resume. Empty starts at the beginning.
     #[prost(bytes = "bytes", tag = "1")]
     pub cursor: ::prost::bytes::Bytes,
     #[prost(uint32, tag = "2")]
@@ -2160,7 +2220,7 @@ pub struct Check {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Finding {
-    /// The invariant that does not hold, as "SH-3".
+    /// The violated invariant, for example "SH-3".
     #[prost(string, tag = "1")]
     pub invariant: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
@@ -2170,7 +2230,7 @@ pub struct Finding {
 pub struct CheckReply {
     #[prost(message, repeated, tag = "1")]
     pub findings: ::prost::alloc::vec::Vec<Finding>,
-    /// Empty: done.
+    /// Cursor for the next request. Empty when the check is complete.
     #[prost(bytes = "bytes", tag = "2")]
     pub cursor: ::prost::bytes::Bytes,
     #[prost(uint64, tag = "3")]
@@ -2179,27 +2239,28 @@ pub struct CheckReply {
     pub directories: u64,
     #[prost(uint64, tag = "5")]
     pub files: u64,
-    /// Of the directories: those without an owner.
+    /// How many of `directories` have no owner.
     #[prost(uint64, tag = "6")]
     pub removed_directories: u64,
-    /// The others.
+    /// The directories that have not been removed.
     #[prost(fixed64, repeated, tag = "7")]
     pub living_directories: ::prost::alloc::vec::Vec<u64>,
     #[prost(message, repeated, tag = "8")]
     pub locks: ::prost::alloc::vec::Vec<HeldLock>,
-    /// Loans of files of this shard to those of others.
+    /// Loans from files on this shard to files on other shards.
     #[prost(message, repeated, tag = "80")]
     pub lent: ::prost::alloc::vec::Vec<Loan>,
-    /// Loans of other shards that files of this one list.
+    /// Loans from other shards that are listed by files on this shard.
     #[prost(message, repeated, tag = "81")]
     pub borrowed: ::prost::alloc::vec::Vec<BorrowedLoan>,
-    /// They are not counted in `files`.
+    /// Number of nameless files, which are not counted in `files`.
     #[prost(uint64, tag = "82")]
     pub nameless_files: u64,
-    /// Of the nameless files: those without loans. ReturnLoans purges them.
+    /// The nameless files that have no loans. `ReturnLoans` purges them.
     #[prost(fixed64, repeated, tag = "83")]
     pub unlent: ::prost::alloc::vec::Vec<u64>,
-    /// Not 0: the shard has continued with its last copy then, and may lack loans. Purged files stay, nameless, until TrustLoans.
+    /// If not 0, the instant at which the shard was recovered from its last remaining copy, so it may have lost
+    /// loans. Purged files are kept as nameless files until `TrustLoans`.
     #[prost(fixed64, tag = "84")]
     pub loans_unsure_since: u64,
 }
@@ -2210,10 +2271,10 @@ pub struct HeldLock {
     pub transaction: u64,
     #[prost(fixed64, tag = "2")]
     pub directory: u64,
-    /// Empty: the directory itself.
+    /// The locked name. Empty if the directory itself is locked.
     #[prost(bytes = "bytes", tag = "3")]
     pub name: ::prost::bytes::Bytes,
-    /// Not 0: the dead entry of that death.
+    /// If not 0, the lock is on the dead entry that died at this instant.
     #[prost(fixed64, tag = "40")]
     pub died_at: u64,
 }
@@ -2231,7 +2292,7 @@ pub struct ShardStatusReply {
     pub log_bytes: u64,
     #[prost(uint64, tag = "5")]
     pub snapshot_index: u64,
-    /// The store that answered: it leads.
+    /// The store that replied, which is the leader.
     #[prost(fixed64, tag = "6")]
     pub leader: u64,
     #[prost(uint64, tag = "7")]
@@ -2246,42 +2307,48 @@ pub struct Piece {
     pub size: u64,
     #[prost(fixed32, tag = "2")]
     pub crc: u32,
-    /// The published file whose contents have the bytes. 0: they are zeros, or in the file's own spans.
+    /// The published file that contains the piece's bytes. 0 if the bytes are zeros or are in the file's own
+    /// spans.
     #[prost(fixed64, tag = "3")]
     pub lender: u64,
     #[prost(bool, tag = "4")]
     pub zeros: bool,
-    /// Where they begin in the lender's contents, or in the own spans.
+    /// Offset of the piece's bytes in the lender's contents, or in the file's own spans.
     #[prost(uint64, tag = "5")]
     pub source_offset: u64,
-    /// The shard only stores these two for writers: the CRC-32 of the source before `source_offset`, and how many files a read passes.
+    /// The CRC-32 of the source before `source_offset`, and the number of files that a read passes through. The
+    /// shard only stores these two values for writers.
     #[prost(fixed32, tag = "6")]
     pub crc_before: u32,
     #[prost(uint32, tag = "7")]
     pub depth: u32,
 }
-/// Pieces for the end of a file. The write that adds them makes the loans of its own shard, or is refused with NoLender.
+/// Pieces to append to a file. The write that adds them also creates the loans on its own shard, or is
+/// rejected with `NoLender`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NewPieces {
-    /// At least one; at most `WRITE_PIECES_MAX` in a request. Those of the own spans lie within what is certified.
+    /// At least one piece, and at most `WRITE_PIECES_MAX` per request. Pieces of the file's own spans must lie
+    /// within the certified range.
     #[prost(message, repeated, tag = "1")]
     pub pieces: ::prost::alloc::vec::Vec<Piece>,
-    /// One for each lender of another shard that these pieces name. An earlier operation must have listed it in `lenders`.
+    /// One receipt for each lender on another shard that these pieces refer to. An earlier operation must have
+    /// listed the lender in `lenders`.
     #[prost(message, repeated, tag = "2")]
     pub receipts: ::prost::alloc::vec::Vec<Receipt>,
-    /// These as in Composition. The last values count.
+    /// `keeps` and `restripe` have the same meaning as in `Composition`. The last values sent apply.
     #[prost(uint64, tag = "3")]
     pub keeps: u64,
     #[prost(bool, tag = "4")]
     pub restripe: bool,
-    /// With the last pieces of a file: its holes outside its own spans, as the writer counts them. Ignored below level 4.
+    /// Size of the file's holes outside its own spans, as counted by the writer. Sent with the file's last
+    /// pieces. Ignored below level 4.
     #[prost(uint64, tag = "240")]
     pub hole_bytes: u64,
 }
-/// The sums of a file with pieces.
+/// Summary of a file with pieces.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Composition {
-    /// How many there are, and their size and CRC-32 together.
+    /// The number of pieces, their total size and their combined CRC-32.
     #[prost(uint32, tag = "1")]
     pub pieces: u32,
     #[prost(uint64, tag = "2")]
@@ -2291,10 +2358,11 @@ pub struct Composition {
     /// The bytes that the file may keep alive, as its writer counts them.
     #[prost(uint64, tag = "4")]
     pub keeps: u64,
-    /// Its writer has marked it for the janitor to restripe.
+    /// The writer has marked the file for restriping by the janitor.
     #[prost(bool, tag = "5")]
     pub restripe: bool,
-    /// The rest is set when the file is published. Its own spans have this size and CRC-32.
+    /// Size and CRC-32 of the file's own spans. These fields and `published_at` are set when the file is
+    /// published.
     #[prost(uint64, tag = "6")]
     pub own_size: u64,
     #[prost(fixed32, tag = "7")]
@@ -2302,15 +2370,15 @@ pub struct Composition {
     #[prost(fixed64, tag = "8")]
     pub published_at: u64,
 }
-/// What a reader of a file with pieces begins with.
+/// The metadata that a reader needs to start reading a file with pieces.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Composed {
     #[prost(message, optional, tag = "1")]
     pub composition: ::core::option::Option<Composition>,
-    /// The first ones.
+    /// The file's first pieces.
     #[prost(message, repeated, tag = "2")]
     pub pieces: ::prost::alloc::vec::Vec<Piece>,
-    /// The first of its own spans, and whether these are all.
+    /// The first of the file's own spans, and whether the list is complete.
     #[prost(message, repeated, tag = "3")]
     pub spans: ::prost::alloc::vec::Vec<Span>,
     #[prost(bool, tag = "4")]
@@ -2328,7 +2396,7 @@ pub struct GetPieces {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetPiecesReply {
-    /// Unset: the file has no pieces, or none any more. Its spans are its contents.
+    /// Unset if the file has no pieces, or no longer has any. Its spans are then its contents.
     #[prost(message, optional, tag = "1")]
     pub composition: ::core::option::Option<Composition>,
     /// Where the first piece begins.
@@ -2339,7 +2407,7 @@ pub struct GetPiecesReply {
     #[prost(bool, tag = "4")]
     pub more: bool,
 }
-/// Keeps `lender` from being purged. It is a row of the lender's shard.
+/// A reference that keeps `lender` from being purged. Stored as a row on the lender's shard.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Loan {
     #[prost(fixed64, tag = "1")]
@@ -2347,53 +2415,56 @@ pub struct Loan {
     #[prost(fixed64, tag = "2")]
     pub borrower: u64,
 }
-/// Makes loans of published files of this shard, also of nameless ones. It may be repeated, and fsck makes lost loans again with it.
-/// A borrower of this shard gets only loans that it lists. Answers lend.
+/// Creates loans of published files on this shard, including nameless files. The operation is idempotent, and
+/// fsck uses it to recreate lost loans. A borrower on this shard only gets loans that it lists. The reply is
+/// `lend`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Lend {
-    /// At most `LENDERS_MAX`.
+    /// The loans to create. At most `LENDERS_MAX`.
     #[prost(message, repeated, tag = "1")]
     pub loans: ::prost::alloc::vec::Vec<Loan>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LendReply {
-    /// In order. A loan whose lender is gone has none.
+    /// The receipts, in request order. A loan whose lender no longer exists gets no receipt.
     #[prost(message, repeated, tag = "1")]
     pub receipts: ::prost::alloc::vec::Vec<Receipt>,
 }
-/// Says that a loan was made. It guards against a writer's mistakes and is not signed: a forged one harms only the forger's file.
+/// Confirms that a loan was created. A receipt guards against a writer's mistakes and is not signed, because a
+/// forged receipt harms only the forger's file.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Receipt {
     #[prost(fixed64, tag = "1")]
     pub lender: u64,
     #[prost(fixed64, tag = "2")]
     pub borrower: u64,
-    /// Of the lender.
+    /// The lender's size.
     #[prost(uint64, tag = "3")]
     pub size: u64,
-    /// From level 4 on: those of the lender.
+    /// Since level 4: the lender's areas.
     #[prost(uint64, repeated, tag = "470")]
     pub areas: ::prost::alloc::vec::Vec<u64>,
 }
-/// Ends loans that are garbage, or whose state is OVER. Nameless lenders without other loans are purged, also for the borrower 0. It may
-/// be repeated, and come late. Answers collect.
+/// Ends loans that are garbage, or whose state is `OVER`. Nameless lenders without other loans are purged,
+/// even if the borrower is 0. The operation may safely be repeated or arrive late. The reply is `collect`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReturnLoans {
-    /// At most `LENDERS_MAX`.
+    /// The loans to end. At most `LENDERS_MAX`.
     #[prost(message, repeated, tag = "1")]
     pub loans: ::prost::alloc::vec::Vec<Loan>,
 }
-/// fsck has made all loans again that other shards list. Refused with Changed if the shard is unsure since another instant.
+/// Reports that fsck has recreated all loans that other shards list. Rejected with `Changed` if the shard's
+/// `loans_unsure_since` is a different instant.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TrustLoans {
-    /// `CheckReply.loans_unsure_since`, as read before the other shards were.
+    /// The value of `CheckReply.loans_unsure_since`, read before the other shards were checked.
     #[prost(fixed64, tag = "1")]
     pub unsure_since: u64,
 }
-/// A loan to return. The lender may be of the same shard.
+/// A loan to return. The lender may be on the same shard.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GarbageLoan {
-    /// The expired eden file that lists it.
+    /// The expired eden file that lists the loan.
     #[prost(fixed64, tag = "1")]
     pub file: u64,
     #[prost(fixed64, tag = "2")]
@@ -2407,24 +2478,24 @@ pub struct BorrowedLoan {
     pub lender: u64,
     #[prost(fixed64, tag = "2")]
     pub borrower: u64,
-    /// OVER: it is listed as garbage.
+    /// `OVER` means that the loan is listed as garbage.
     #[prost(enumeration = "LoanState", tag = "3")]
     pub state: i32,
 }
-/// Of loans whose borrowers are of this shard.
+/// Returns the states of loans whose borrowers are on this shard.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetLoanStates {
-    /// At most `LENDERS_MAX`.
+    /// The loans to look up. At most `LENDERS_MAX`.
     #[prost(message, repeated, tag = "1")]
     pub loans: ::prost::alloc::vec::Vec<Loan>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetLoanStatesReply {
-    /// In order.
+    /// The states, in request order.
     #[prost(enumeration = "LoanState", repeated, tag = "1")]
     pub states: ::prost::alloc::vec::Vec<i32>,
 }
-/// The borrowers of a file, in the order of their ids. Refused with NotFound if the file is gone.
+/// Lists the borrowers of a file, in id order. Rejected with `NotFound` if the file no longer exists.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListLoans {
     #[prost(fixed64, tag = "1")]
@@ -2440,11 +2511,12 @@ pub struct ListLoansReply {
     pub borrowers: ::prost::alloc::vec::Vec<u64>,
     #[prost(bool, tag = "2")]
     pub more: bool,
-    /// Of the lender, as in Attributes.
+    /// Whether the lender is nameless. See `Attributes.nameless`.
     #[prost(bool, tag = "3")]
     pub nameless: bool,
 }
-/// The files that their writers have marked for restriping, in the order of their ids. A mark goes with the file's pieces.
+/// Lists the files that their writers have marked for restriping, in id order. A mark is removed together with
+/// the file's pieces.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListMarked {
     #[prost(fixed64, tag = "1")]
@@ -2463,27 +2535,29 @@ pub struct ListMarkedReply {
 pub struct MarkedFile {
     #[prost(fixed64, tag = "1")]
     pub file: u64,
-    /// Where it was published, and whether that name still leads to it.
+    /// The directory and name under which the file was published, and whether that name still refers to the
+    /// file.
     #[prost(fixed64, tag = "2")]
     pub directory: u64,
     #[prost(bytes = "bytes", tag = "3")]
     pub name: ::prost::bytes::Bytes,
     #[prost(bool, tag = "4")]
     pub is_current: bool,
-    /// Other files borrow from it.
+    /// Other files borrow from this file.
     #[prost(bool, tag = "5")]
     pub is_lent: bool,
-    /// As in FileRow.
+    /// See `FileRow.unchecked_areas`.
     #[prost(uint64, repeated, tag = "430")]
     pub unchecked_areas: ::prost::alloc::vec::Vec<u64>,
 }
-/// Takes files off that list.
+/// Removes files from the list that `ListMarked` returns.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Unmark {
-    /// At most `BATCH_OPS_MAX`.
+    /// The files to unmark. At most `BATCH_OPS_MAX`.
     #[prost(fixed64, repeated, tag = "1")]
     pub files: ::prost::alloc::vec::Vec<u64>,
-    /// Not 0, from level 4 on: the files give nothing away in this area, so it opens their contents.
+    /// If not 0, an area in which the files expose no data from outside, so that the area gets access to their
+    /// contents. Requires level 4.
     #[prost(uint64, tag = "430")]
     pub checked_area: u64,
 }
@@ -2492,27 +2566,28 @@ pub struct Unmark {
 pub struct SetSharing {
     #[prost(fixed64, tag = "1")]
     pub directory: u64,
-    /// Unset: it is inherited again.
+    /// If unset, the policy is inherited again.
     #[prost(bool, optional, tag = "2")]
     pub share: ::core::option::Option<bool>,
 }
-/// Answers lease.
+/// Creates a lease. The reply is `lease`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TakeLease {
-    /// From `LEASE_MIN` to `LEASE_MAX`.
+    /// Lifetime of the lease, between `LEASE_MIN` and `LEASE_MAX`.
     #[prost(uint32, tag = "1")]
     pub lifetime_ms: u32,
-    /// For people: host and program.
+    /// The holder's host and program, for display.
     #[prost(string, tag = "2")]
     pub holder: ::prost::alloc::string::String,
-    /// The holder keeps ranges for a while that it does not use any more. So AwaitChange tells it who wants them.
+    /// The holder keeps lock ranges for a while after it has stopped using them, so `AwaitChange` notifies it
+    /// when other clients want them.
     #[prost(bool, tag = "3")]
     pub lingers: bool,
-    /// Not 0: the lease is for holds. Requests that show this number pass them.
+    /// If not 0, the lease is for holds (write delegations). Requests that carry this token bypass those holds.
     #[prost(fixed64, tag = "150")]
     pub token: u64,
 }
-/// Answers lease.
+/// Renews a lease. The reply is `lease`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RenewLease {
     #[prost(fixed64, tag = "1")]
@@ -2520,20 +2595,22 @@ pub struct RenewLease {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaseReply {
-    /// The instant at which it was taken.
+    /// Id of the lease, which is the instant at which it was taken.
     #[prost(fixed64, tag = "1")]
     pub lease: u64,
-    /// It does not expire until the cluster's time has passed this instant. Publications carry it as `not_after`.
+    /// The lease does not expire until the cluster's time has passed this instant. Requests that publish a file
+    /// carry it as `not_after`.
     #[prost(fixed64, tag = "2")]
     pub ends_at: u64,
 }
-/// The holder gives a lease back, with its locks or its key.
+/// Releases a lease, together with its locks or its key.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EndLease {
     #[prost(fixed64, tag = "1")]
     pub lease: u64,
 }
-/// Of the shard's own leader: a lifetime has passed since that renewal. Refused if there was another, and until `ends_at` has passed.
+/// Proposed by the shard's own leader when a full lifetime has passed since the renewal numbered `renewals`.
+/// Rejected if the lease has been renewed again, or if `ends_at` has not passed yet.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExpireLease {
     #[prost(fixed64, tag = "1")]
@@ -2541,7 +2618,7 @@ pub struct ExpireLease {
     #[prost(uint64, tag = "2")]
     pub renewals: u64,
 }
-/// Bytes of a file. flock(2) takes all of them, from 0 to 2^64 - 1.
+/// A byte range of a file. flock(2) locks the whole range, from 0 to 2^64 - 1.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LockRange {
     #[prost(uint64, tag = "1")]
@@ -2550,13 +2627,14 @@ pub struct LockRange {
     pub last: u64,
     #[prost(bool, tag = "3")]
     pub exclusive: bool,
-    /// In a request: any one of these bytes that is free.
+    /// In a request, asks for any single free byte in the range.
     #[prost(bool, tag = "4")]
     pub any_byte: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FileLock {
-    /// `Attributes.identity`, or the inode where that is 0. Read as an inode id, it names the shard.
+    /// `Attributes.identity`, or the inode id if the identity is 0. Interpreted as an inode id, this value
+    /// determines the shard.
     #[prost(fixed64, tag = "1")]
     pub identity: u64,
     #[prost(enumeration = "LockKind", tag = "2")]
@@ -2564,12 +2642,13 @@ pub struct FileLock {
     #[prost(message, optional, tag = "3")]
     pub range: ::core::option::Option<LockRange>,
 }
-/// Answers lock.
+/// Acquires or releases a file lock. The reply is `lock`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetLock {
     #[prost(fixed64, tag = "1")]
     pub lease: u64,
-    /// Above that of the lease's last SetLock, else the answer is StaleSession: a request that was given up cannot undo a later one.
+    /// Must be higher than the sequence number of the lease's previous `SetLock`, otherwise the reply is
+    /// `StaleSession`. This keeps an abandoned request from undoing a later request.
     #[prost(uint64, tag = "2")]
     pub sequence: u64,
     #[prost(enumeration = "LockAction", tag = "3")]
@@ -2579,16 +2658,16 @@ pub struct SetLock {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LockReply {
-    /// Not 0: it is granted. This is the fencing number, the instant of the grant.
+    /// If not 0, the lock is granted. The value is the fencing number, which is the instant of the grant.
     #[prost(fixed64, tag = "1")]
     pub number: u64,
     /// The first byte that was granted.
     #[prost(uint64, tag = "2")]
     pub first: u64,
-    /// Send the same again when AwaitChange names the file, and after `ASK_AGAIN` at the latest.
+    /// The request is queued. Resend it when `AwaitChange` names the file, and after `ASK_AGAIN` at the latest.
     #[prost(bool, tag = "3")]
     pub queued: bool,
-    /// If it is not granted: one that holds the range, or whose turn comes first.
+    /// If the lock is not granted, a client that holds the range or is ahead in the queue.
     #[prost(message, optional, tag = "4")]
     pub blocker: ::core::option::Option<LockHolder>,
 }
@@ -2601,10 +2680,10 @@ pub struct LockHolder {
     #[prost(bool, tag = "3")]
     pub lingers: bool,
 }
-/// Who holds a range that conflicts with this one, as F_GETLK.
+/// Returns a holder of a lock that conflicts with this lock, like `F_GETLK`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TestLock {
-    /// The locks of this lease do not count.
+    /// Locks held by this lease are ignored.
     #[prost(fixed64, tag = "1")]
     pub lease: u64,
     #[prost(message, optional, tag = "2")]
@@ -2615,7 +2694,8 @@ pub struct TestLockReply {
     #[prost(message, optional, tag = "1")]
     pub blocker: ::core::option::Option<LockHolder>,
 }
-/// Answers done, or lease if it has a lifetime. The instant of the result is the key's number.
+/// Stores a key. The reply is `done`, or `lease` if the key has a lifetime. The instant of the result becomes
+/// the key's number.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PutKey {
     #[prost(fixed64, tag = "1")]
@@ -2624,10 +2704,12 @@ pub struct PutKey {
     pub name: ::prost::bytes::Bytes,
     #[prost(bytes = "bytes", tag = "3")]
     pub value: ::prost::bytes::Bytes,
-    /// The number that the key must have, else the answer is Changed. 0: there must be no key, else the answer is Exists.
+    /// The number that the key must have, otherwise the reply is `Changed`. If 0, the key must not exist,
+    /// otherwise the reply is `Exists`.
     #[prost(fixed64, optional, tag = "4")]
     pub expected: ::core::option::Option<u64>,
-    /// Not 0: the key gets a lease of its own. It goes when that ends, and that ends when the key is replaced or removed.
+    /// If not 0, the key gets its own lease with this lifetime. The key is deleted when the lease ends, and the
+    /// lease ends when the key is replaced or removed.
     #[prost(uint32, tag = "5")]
     pub lifetime_ms: u32,
 }
@@ -2637,16 +2719,16 @@ pub struct RemoveKey {
     pub directory: u64,
     #[prost(bytes = "bytes", tag = "2")]
     pub name: ::prost::bytes::Bytes,
-    /// As in PutKey.
+    /// See `PutKey.expected`.
     #[prost(fixed64, optional, tag = "3")]
     pub expected: ::core::option::Option<u64>,
 }
-/// Keys of a directory, in the order of their names.
+/// Lists the keys of a directory, sorted by name.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListKeys {
     #[prost(fixed64, tag = "1")]
     pub directory: u64,
-    /// Not empty: only this one.
+    /// If not empty, return only the key with this name.
     #[prost(bytes = "bytes", tag = "2")]
     pub name: ::prost::bytes::Bytes,
     #[prost(bytes = "bytes", tag = "3")]
@@ -2658,7 +2740,7 @@ pub struct ListKeysReply {
     pub keys: ::prost::alloc::vec::Vec<NamedKey>,
     #[prost(bool, tag = "2")]
     pub more: bool,
-    /// For an AwaitChange of the same directory and name.
+    /// The version to pass to an `AwaitChange` for the same directory and name.
     #[prost(fixed64, tag = "3")]
     pub version: u64,
 }
@@ -2673,20 +2755,21 @@ pub struct NamedKey {
     #[prost(uint32, tag = "4")]
     pub lifetime_ms: u32,
 }
-/// A read that the leader keeps while its subject has the version `seen`. It may be answered earlier.
+/// A long poll: the leader delays the reply while the watched subject still has the version `seen`. The leader
+/// may reply earlier.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AwaitChange {
-    /// Not 0: the subject is what this lease should hear of. If it has ended, the answer is LeaseEnded.
+    /// If not 0, watch for notifications to this lease. If the lease has ended, the reply is `LeaseEnded`.
     #[prost(fixed64, tag = "1")]
     pub lease: u64,
-    /// Otherwise it is a key, or with an empty name all keys of the directory.
+    /// If `lease` is 0, watch the key `name` in this directory, or all keys of the directory if `name` is empty.
     #[prost(fixed64, tag = "2")]
     pub directory: u64,
     #[prost(bytes = "bytes", tag = "3")]
     pub name: ::prost::bytes::Bytes,
     #[prost(fixed64, tag = "4")]
     pub seen: u64,
-    /// At most `AWAIT_MAX` counts.
+    /// How long to wait. Capped at `AWAIT_MAX`.
     #[prost(uint32, tag = "5")]
     pub wait_ms: u32,
 }
@@ -2694,33 +2777,36 @@ pub struct AwaitChange {
 pub struct AwaitChangeReply {
     #[prost(fixed64, tag = "1")]
     pub version: u64,
-    /// Of the files about which there is news since `seen`. Queued requests of the lease that would be granted or refused now:
+    /// The lease's queued requests that would now be granted or rejected. This list, `wanted` and `tried` cover
+    /// only the files with changes since `seen`.
     #[prost(message, repeated, tag = "2")]
     pub called: ::prost::alloc::vec::Vec<FileLock>,
-    /// Queued requests of others for ranges that the lease holds. WAIT:
+    /// Queued `WAIT` requests from other clients for ranges that the lease holds.
     #[prost(message, repeated, tag = "3")]
     pub wanted: ::prost::alloc::vec::Vec<FileLock>,
-    /// TRY, which the holder answers with UNLOCK or KEEP:
+    /// Queued `TRY` requests from other clients for ranges that the lease holds. The holder responds with
+    /// `UNLOCK` or `KEEP`.
     #[prost(message, repeated, tag = "4")]
     pub tried: ::prost::alloc::vec::Vec<FileLock>,
-    /// Held directories that others wait for.
+    /// Directories held by the lease that other clients are waiting for.
     #[prost(fixed64, repeated, tag = "150")]
     pub recalled: ::prost::alloc::vec::Vec<u64>,
 }
-/// Independent operations, applied in order, each with its own answer; one log entry.
+/// Independent operations that are applied in order as one log entry. Each has its own result.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Write {
     #[prost(message, repeated, tag = "1")]
     pub ops: ::prost::alloc::vec::Vec<WriteOp>,
-    /// As in TakeLease: the asker passes its own holds.
+    /// The caller's `TakeLease.token`, which lets the request bypass the caller's own holds.
     #[prost(fixed64, tag = "150")]
     pub token: u64,
     #[prost(message, optional, tag = "151")]
     pub queue: ::core::option::Option<Queue>,
-    /// A condition for the first operation. It is ignored below level 4.
+    /// A precondition for the first operation. Ignored below level 4.
     #[prost(message, optional, tag = "152")]
     pub unchanged: ::core::option::Option<Unchanged>,
-    /// The writer's own shared holds, which this write does not recall. The writer forgets what it may change.
+    /// Identifies the writer's own shared holds, which this write does not recall. The writer itself invalidates
+    /// whatever the write may change.
     #[prost(message, optional, tag = "320")]
     pub reader: ::core::option::Option<Reader>,
 }
@@ -2811,7 +2897,7 @@ pub mod write_op {
         SettleEdge(super::SettleEdge),
         #[prost(message, tag = "36")]
         SetOwners(super::SetOwners),
-        /// Of the janitor; they need the cluster secret.
+        /// Sent by the janitor. These operations require the cluster secret.
         #[prost(message, tag = "50")]
         PlaceReplacements(super::PlaceReplacements),
         #[prost(message, tag = "51")]
@@ -2824,28 +2910,28 @@ pub mod write_op {
         ForgetGarbage(super::ForgetGarbage),
         #[prost(message, tag = "84")]
         Unmark(super::Unmark),
-        /// Of the shard's own leader, never of a client.
+        /// Proposed by the shard's own leader, never by a client.
         #[prost(message, tag = "55")]
         SetLevel(super::SetLevel),
-        /// The first command of a group that continues with its last copy.
+        /// The first command of a group that is recovered from its last remaining copy.
         #[prost(message, tag = "56")]
         SkipNumbers(super::SkipNumbers),
-        /// Of the janitor, again.
+        /// More operations sent by the janitor.
         #[prost(message, tag = "57")]
         Collect(super::Collect),
         #[prost(message, tag = "58")]
         Visited(super::Visited),
         #[prost(message, tag = "290")]
         CollectAttributes(super::CollectAttributes),
-        /// Of clients.
+        /// Sent by clients.
         #[prost(message, tag = "31")]
         Exchange(super::Exchange),
-        /// A dead name comes back, or goes for good.
+        /// Restores a deleted name, or removes it permanently.
         #[prost(message, tag = "40")]
         Undelete(super::Undelete),
         #[prost(message, tag = "41")]
         Purge(super::Purge),
-        /// Steps again.
+        /// More steps of cross-directory transactions.
         #[prost(message, tag = "42")]
         ReviveDirectory(super::ReviveDirectory),
         #[prost(message, tag = "43")]
@@ -2860,7 +2946,7 @@ pub mod write_op {
         PurgeFile(super::PurgeFile),
         #[prost(message, tag = "48")]
         PurgeDirectory(super::PurgeDirectory),
-        /// Of clients: what one shard does alone because it has all the directories.
+        /// Client operations that one shard performs alone, because it has all the directories involved.
         #[prost(message, tag = "60")]
         LocalMkdir(super::LocalMkdir),
         #[prost(message, tag = "61")]
@@ -2896,10 +2982,10 @@ pub mod write_op {
         PutKey(super::PutKey),
         #[prost(message, tag = "96")]
         RemoveKey(super::RemoveKey),
-        /// Of the shard's own leader, again.
+        /// Proposed by the shard's own leader.
         #[prost(message, tag = "70")]
         CountSpans(super::CountSpans),
-        /// Of clients, again.
+        /// More operations sent by clients.
         #[prost(message, tag = "71")]
         CertifyEarly(super::CertifyEarly),
         #[prost(message, tag = "170")]
@@ -2908,7 +2994,7 @@ pub mod write_op {
         SwapSpan(super::SwapSpan),
         #[prost(message, tag = "180")]
         SetQuota(super::SetQuota),
-        /// Of the janitor, again.
+        /// More operations sent by the janitor.
         #[prost(message, tag = "181")]
         CountIn(super::CountIn),
         #[prost(message, tag = "182")]
@@ -2939,7 +3025,7 @@ pub mod write_op {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WriteResult {
-    /// The instant at which it happened.
+    /// The instant at which the operation took effect.
     #[prost(fixed64, tag = "15")]
     pub time: u64,
     #[prost(
@@ -2986,33 +3072,37 @@ pub mod write_result {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Done {}
-/// Begins a file in the shard of `directory`; with `span`, also places its first span.
+/// Creates an eden file (a file that is still being written) on the shard of `directory`. If `span` is set,
+/// also places the file's first span.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StartEden {
-    /// Or a published file, whose contents it is to replace (SwapContents): it may have no directory in its shard.
+    /// The target directory, or a published file whose contents the eden file will replace (`SwapContents`).
+    /// Such a file may have no directory on its shard.
     #[prost(fixed64, tag = "1")]
     pub directory: u64,
     #[prost(message, optional, tag = "2")]
     pub attributes: ::core::option::Option<NewAttributes>,
-    /// For people who look at eden files: the path being written.
+    /// The path being written, for display in lists of eden files.
     #[prost(string, tag = "3")]
     pub note: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "4")]
     pub span: ::core::option::Option<NewSpan>,
     #[prost(message, optional, tag = "5")]
     pub more: ::core::option::Option<MoreAttributes>,
-    /// As in ExtendEden.
+    /// See `ExtendEden.lenders`.
     #[prost(fixed64, repeated, tag = "80")]
     pub lenders: ::prost::alloc::vec::Vec<u64>,
-    /// It begins even if `directory` has been removed, because its writer would then link it in another one of this shard.
+    /// Create the file even if `directory` has been removed, because the writer would then link it into another
+    /// directory on this shard.
     #[prost(bool, tag = "81")]
     pub may_move: bool,
-    /// From level 4 on: it only reserves places for the blocks of one short span, and nothing else may be set but `directory`. The file can be
-    /// abandoned, or linked with `LinkEden.contents` in any directory of this shard.
+    /// Since level 4: only reserve places for the blocks of one short span. No other field except `directory`
+    /// may be set. The file can then be abandoned, or linked with `LinkEden.contents` into any directory on this
+    /// shard.
     #[prost(message, optional, tag = "350")]
     pub reserve: ::core::option::Option<ReservedLayout>,
 }
-/// What reserved places are good for.
+/// The span layout for which places are reserved.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReservedLayout {
     #[prost(uint32, tag = "1")]
@@ -3021,14 +3111,14 @@ pub struct ReservedLayout {
     pub data: u32,
     #[prost(uint32, tag = "3")]
     pub parity: u32,
-    /// Level 5. It is refused if another layout fits the drives now.
+    /// Level 5: the reservation is rejected if a different layout now fits the drives.
     #[prost(message, optional, tag = "600")]
     pub fitting: ::core::option::Option<Fitting>,
-    /// As in Shape.
+    /// See `Shape.is_small`.
     #[prost(bool, tag = "601")]
     pub is_small: bool,
 }
-/// What StartEden would have said of a file whose blocks were written to reserved places.
+/// The fields that `StartEden` would have carried, for a file whose blocks were written to reserved places.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReservedContents {
     #[prost(message, optional, tag = "1")]
@@ -3039,7 +3129,7 @@ pub struct ReservedContents {
     #[prost(message, optional, tag = "3")]
     pub span: ::core::option::Option<NewSpan>,
 }
-/// Every change of an eden file pushes its deadline out.
+/// Adds data to an eden file. Every change to an eden file extends its deadline.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExtendEden {
     #[prost(fixed64, tag = "1")]
@@ -3049,23 +3139,24 @@ pub struct ExtendEden {
     /// Completes the span in progress.
     #[prost(message, optional, tag = "3")]
     pub certify: ::core::option::Option<CertifySpan>,
-    /// Places the next one.
+    /// Places the next span.
     #[prost(message, optional, tag = "4")]
     pub span: ::core::option::Option<NewSpan>,
-    /// Files of other shards that the writer will send Lend for. Those of this shard are ignored.
+    /// Files on other shards for which the writer will send `Lend`. Files on this shard are ignored.
     #[prost(fixed64, repeated, tag = "80")]
     pub lenders: ::prost::alloc::vec::Vec<u64>,
-    /// They are added after `certify`, and before `span`.
+    /// Pieces to add, after `certify` is applied and before `span` is.
     #[prost(message, optional, tag = "81")]
     pub pieces: ::core::option::Option<NewPieces>,
-    /// `span` takes the place of the one in progress, whose blocks become garbage.
+    /// `span` replaces the span in progress, whose blocks become garbage.
     #[prost(bool, tag = "170")]
     pub instead: bool,
-    /// Level 5, with only `span`: it is the first span of a new eden file with the same cookie, for which the answer is. So a writer can have
-    /// several spans in progress (ADR 0087).
+    /// Level 5, only with `span`: the span is staged as the first span of a new eden file with the same cookie,
+    /// and the reply describes that new file. This lets a writer have several spans in progress (ADR 0087).
     #[prost(bool, tag = "630")]
     pub is_aside: bool,
-    /// Level 5, with only `certify`: the only span of `file` is appended to another eden file with the same cookie, and `file` ends.
+    /// Level 5, only with `certify`: appends the only span of `file` to another eden file with the same cookie,
+    /// and removes `file`.
     #[prost(message, optional, tag = "631")]
     pub joins: ::core::option::Option<JoinedFile>,
 }
@@ -3073,12 +3164,12 @@ pub struct ExtendEden {
 pub struct JoinedFile {
     #[prost(fixed64, tag = "1")]
     pub file: u64,
-    /// Must be the end of that file so far.
+    /// Must equal the current size of the file that is appended to.
     #[prost(uint64, tag = "2")]
     pub offset: u64,
 }
-/// Completes the span in progress while its writer pauses, so that the shard counts it. The writer need not wait for the answer: its next
-/// request may certify the same span again. From level 3 on.
+/// Completes the span in progress while its writer pauses, so that the shard counts the span. The writer need
+/// not wait for the reply, because its next request may certify the same span again. Requires level 3.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CertifyEarly {
     #[prost(fixed64, tag = "1")]
@@ -3090,7 +3181,7 @@ pub struct CertifyEarly {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NewSpan {
-    /// Must be the end of the file so far.
+    /// Must equal the current size of the file.
     #[prost(uint64, tag = "1")]
     pub offset: u64,
     #[prost(uint32, tag = "2")]
@@ -3104,7 +3195,7 @@ pub struct NewSpan {
 pub mod new_span {
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Body {
-        /// `size` zeros.
+        /// The span consists of `size` zero bytes.
         #[prost(message, tag = "4")]
         Zeros(super::Done),
         #[prost(bytes, tag = "5")]
@@ -3125,20 +3216,23 @@ pub struct NewBlocks {
     pub stripes: u32,
     #[prost(uint32, tag = "5")]
     pub cell_size: u32,
-    /// `data + parity`; ids and services are the shard's to choose.
+    /// `data + parity` blocks. The shard chooses their ids and block services.
     #[prost(message, repeated, tag = "6")]
     pub blocks: ::prost::alloc::vec::Vec<NewBlock>,
     /// Block services the client could not write to.
     #[prost(fixed64, repeated, tag = "7")]
     pub avoid: ::prost::alloc::vec::Vec<u64>,
-    /// The writer can use a bucket instead. If the disks have no room beside their reserve, the span is left out, and no blocks are answered.
+    /// The writer can use a bucket instead. If the disks have no free space beyond their reserve, the span is
+    /// skipped and the reply contains no blocks.
     #[prost(bool, tag = "170")]
     pub spills: bool,
-    /// Level 5. If another layout fits the drives now, the span is left out, and `PlacedBlock.instead` names that. `avoid` is then only a wish,
-    /// unless the span comes `instead` of another one.
+    /// Level 5: if a different layout now fits the drives, the span is skipped and `PlacedBlock.instead` gives
+    /// that layout. With this field set, `avoid` is only a preference, unless the span replaces another span
+    /// (`instead`).
     #[prost(message, optional, tag = "600")]
     pub fitting: ::core::option::Option<Fitting>,
-    /// A disk for each block that the writer is sending now. Among places that are as safe, others are preferred.
+    /// The disk of each block that the writer is currently sending. Among equally safe placements, other disks
+    /// are preferred.
     #[prost(fixed64, repeated, tag = "632")]
     pub busy: ::prost::alloc::vec::Vec<u64>,
 }
@@ -3160,7 +3254,8 @@ pub struct ReplaceBlocks {
     pub indexes: ::prost::alloc::vec::Vec<u32>,
     #[prost(fixed64, repeated, tag = "4")]
     pub avoid: ::prost::alloc::vec::Vec<u64>,
-    /// The writer can choose a narrower layout, so it does not wait for disks after a refusal. Shards ignore this.
+    /// The writer can choose a narrower layout, so it does not wait for disks after a rejection. Shards ignore
+    /// this field.
     #[prost(bool, tag = "600")]
     pub may_narrow: bool,
 }
@@ -3180,10 +3275,11 @@ pub struct EdenReply {
     pub cookie: u64,
     #[prost(fixed64, tag = "3")]
     pub deadline: u64,
-    /// What to write where: the whole span of StartEden/ExtendEden, the replaced blocks of ReplaceBlocks.
+    /// The blocks to write and their locations: the whole span for `StartEden` and `ExtendEden`, and the
+    /// replaced blocks for `ReplaceBlocks`.
     #[prost(message, repeated, tag = "4")]
     pub blocks: ::prost::alloc::vec::Vec<PlacedBlock>,
-    /// Blocks of the span share a failure domain, because there was no choice.
+    /// Some blocks of the span share a failure domain, because no better placement was available.
     #[prost(bool, tag = "5")]
     pub under_spread: bool,
 }
@@ -3195,19 +3291,21 @@ pub struct PlacedBlock {
     pub block_service: u64,
     #[prost(fixed64, tag = "3")]
     pub block: u64,
-    /// Allows exactly this block (id, size, crc) to be written there. Signed by the leader as it
-    /// answers, never in the log.
+    /// Permits writing exactly this block (id, size, CRC) to the block service. The leader signs it when
+    /// replying, and it never appears in the log.
     #[prost(bytes = "bytes", tag = "4")]
     pub certificate: ::prost::bytes::Bytes,
     #[prost(uint32, tag = "5")]
     pub size: u32,
     #[prost(fixed32, tag = "6")]
     pub crc: u32,
-    /// Of `StartEden.reserve`: the certificate allows any contents of up to `size` bytes.
+    /// The place was reserved by `StartEden.reserve`, so the certificate allows any contents of up to `size`
+    /// bytes.
     #[prost(bool, tag = "350")]
     pub is_reserved: bool,
-    /// This is the only entry, and has no other field: a fitted span was left out, and should be sent again in this layout. It is here
-    /// because released programs rely on the fields of EdenReply.
+    /// If set, a fitted span was skipped and should be sent again in this layout. This `PlacedBlock` is then the
+    /// only entry, and has no other fields. The field is here because released programs rely on the fields of
+    /// `EdenReply`.
     #[prost(message, optional, tag = "600")]
     pub instead: ::core::option::Option<SpanLayout>,
 }
@@ -3226,37 +3324,43 @@ pub struct LinkEden {
     pub name: ::prost::bytes::Bytes,
     #[prost(enumeration = "Replace", tag = "6")]
     pub replace: i32,
-    /// What the writer believes it wrote; a different sum of spans is refused.
+    /// The size and CRC that the writer believes it wrote. The operation is rejected if the spans add up to
+    /// something else.
     #[prost(uint64, tag = "7")]
     pub size: u64,
     #[prost(fixed32, tag = "8")]
     pub crc: u32,
-    /// The last pieces. If the file has any, `size` and `crc` are those of its pieces.
+    /// The last pieces. If the file has any pieces, `size` and `crc` describe the pieces.
     #[prost(message, optional, tag = "80")]
     pub pieces: ::core::option::Option<NewPieces>,
-    /// The file begins with all bytes of `expected`. It continues that version's line (`Attributes.grows_from`), unless another file has
-    /// done so, or the version is of another shard. Ignored below level 3.
+    /// The file starts with the entire contents of `expected`. It continues that version's lineage
+    /// (`Attributes.grows_from`), unless another file has already done so or the version is on another shard.
+    /// Ignored below level 3.
     #[prost(bool, tag = "81")]
     pub appends: bool,
-    /// Not 0: what the name must lead to now, else the answer is Changed.
+    /// If not 0, the inode that the name must currently refer to. Otherwise the reply is `Changed`.
     #[prost(fixed64, tag = "9")]
     pub expected: u64,
-    /// Not 0: after this instant the answer is Fenced. A writer that holds a lock sends the `ends_at` of its lease. From level 3 on.
+    /// If not 0, the operation fails with `Fenced` after this instant. A writer that holds a lock sends the
+    /// `ends_at` of its lease. Requires level 3.
     #[prost(fixed64, tag = "90")]
     pub not_after: u64,
-    /// More extended attributes, which replace those of StartEden that have the same names. From level 3 on.
+    /// Additional extended attributes, which replace attributes with the same names from `StartEden`. Requires
+    /// level 3.
     #[prost(message, repeated, tag = "200")]
     pub xattrs: ::prost::alloc::vec::Vec<ExtendedAttribute>,
-    /// The file gets no name, and `directory` may be gone. The answer is an EdenReply: a new eden file with the same cookie borrows all of
-    /// this one, which stays for as long as it is lent. From level 4 on.
+    /// Publish the file without a name, in which case `directory` need not exist. The reply is an `EdenReply`
+    /// for a new eden file with the same cookie, which borrows all of this file. This file is kept for as long
+    /// as it is lent. Requires level 4.
     #[prost(bool, tag = "210")]
     pub parks: bool,
-    /// From level 4 on, of a file of `StartEden.reserve`. No StartEden has had its attributes: they are here. `certify` has the proofs of its
-    /// span. The answer is Expired if one of its disks takes no new blocks any more.
+    /// Since level 4, for a file created by `StartEden.reserve`: the attributes and span that no `StartEden` has
+    /// carried. `certify` has the proofs for the span. The reply is `Expired` if one of the span's disks no
+    /// longer accepts new blocks.
     #[prost(message, optional, tag = "350")]
     pub contents: ::core::option::Option<ReservedContents>,
-    /// A part of an upload that will replace a file, or the file that is joined from parts. Its writer deletes as much soon, so it may fill
-    /// a tree to twice its quota.
+    /// The file is a part of an upload that will replace a file, or is the file assembled from such parts. The
+    /// writer will soon delete the same amount of data, so the file may fill a tree to twice its quota.
     #[prost(bool, tag = "450")]
     pub is_of_upload: bool,
     #[prost(message, optional, tag = "625")]
@@ -3266,7 +3370,7 @@ pub struct LinkEden {
 pub struct LinkReply {
     #[prost(fixed64, tag = "1")]
     pub inode: u64,
-    /// What had the name before; 0 when nothing did.
+    /// The inode that previously had the name, or 0 if the name was free.
     #[prost(fixed64, tag = "2")]
     pub replaced: u64,
     #[prost(fixed64, tag = "3")]
@@ -3279,52 +3383,54 @@ pub struct AbandonEden {
     #[prost(fixed64, tag = "2")]
     pub cookie: u64,
 }
-/// Creates, fills and links a small file or a symlink, or makes a pipe, socket or device.
+/// Creates, fills and links a small file or a symlink, or creates a pipe, socket or device.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PutSmall {
     #[prost(fixed64, tag = "1")]
     pub directory: u64,
     #[prost(bytes = "bytes", tag = "2")]
     pub name: ::prost::bytes::Bytes,
-    /// The contents; a symlink's target.
+    /// The file's contents, or the symlink's target.
     #[prost(bytes = "bytes", tag = "3")]
     pub bytes: ::prost::bytes::Bytes,
     #[prost(bool, tag = "4")]
     pub symlink: bool,
-    /// Of this shard only. With them, `bytes` is the file's own span.
+    /// Pieces, whose lenders must be on this shard. If set, `bytes` is the file's own span.
     #[prost(message, optional, tag = "80")]
     pub pieces: ::core::option::Option<NewPieces>,
-    /// As in LinkEden.
+    /// See `LinkEden.appends`.
     #[prost(bool, tag = "81")]
     pub appends: bool,
     #[prost(message, optional, tag = "5")]
     pub attributes: ::core::option::Option<NewAttributes>,
     #[prost(enumeration = "Replace", tag = "6")]
     pub replace: i32,
-    /// As in LinkEden.
+    /// `expected` and `not_after` have the same meaning as in `LinkEden`.
     #[prost(fixed64, tag = "7")]
     pub expected: u64,
     #[prost(fixed64, tag = "90")]
     pub not_after: u64,
     #[prost(message, optional, tag = "8")]
     pub more: ::core::option::Option<MoreAttributes>,
-    /// Not 0: which special file it is (`eggs_proto::SpecialFile`). It has no bytes. A leader of 0.1.0 makes an empty file instead.
+    /// If not 0, the type of special file to create (`eggs_proto::SpecialFile`), which has no contents. A leader
+    /// running 0.1.0 creates an empty file instead.
     #[prost(uint32, tag = "9")]
     pub special_file: u32,
-    /// Of a device: its number (`eggs_proto::Device`).
+    /// The device number, for a device (`eggs_proto::Device`).
     #[prost(uint32, tag = "10")]
     pub device: u32,
-    /// An empty file that holds a free name until its writer has contents. The past never has it under this name. It is an ordinary
-    /// file below level 3, and if it replaces an ordinary file.
+    /// Create a placeholder: an empty file that reserves a free name until its writer has contents. History
+    /// never shows the placeholder under this name. Below level 3, or when replacing an ordinary file, an
+    /// ordinary file is created instead.
     #[prost(bool, tag = "11")]
     pub placeholder: bool,
-    /// As in LinkEden.
+    /// See `LinkEden.is_of_upload`.
     #[prost(bool, tag = "450")]
     pub is_of_upload: bool,
     #[prost(message, optional, tag = "625")]
     pub new_version: ::core::option::Option<NewVersion>,
 }
-/// Within one directory.
+/// Renames an entry within one directory.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Rename {
     #[prost(fixed64, tag = "1")]
@@ -3336,8 +3442,8 @@ pub struct Rename {
     #[prost(enumeration = "Replace", tag = "4")]
     pub replace: i32,
 }
-/// Two names of one directory, that exist, lead to each other's inode. Answers link: what the first leads to now, and what it
-/// led to (`replaced`).
+/// Swaps the inodes of two existing names in one directory. The reply is `link`, with the new target of the
+/// first name and its previous target (`replaced`).
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Exchange {
     #[prost(fixed64, tag = "1")]
@@ -3346,24 +3452,26 @@ pub struct Exchange {
     pub name: ::prost::bytes::Bytes,
     #[prost(bytes = "bytes", tag = "3")]
     pub other_name: ::prost::bytes::Bytes,
-    /// Not 0: what the names must lead to now, else the answer is Changed.
+    /// If not 0, the inodes that the names must currently refer to. Otherwise the reply is `Changed`.
     #[prost(fixed64, tag = "4")]
     pub target: u64,
     #[prost(fixed64, tag = "5")]
     pub other_target: u64,
 }
-/// Gives a file of this shard another name. From level 3 on.
+/// Gives a file on this shard an additional name. Requires level 3.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HardLink {
-    /// Anything but a directory. Unless it has an anchor, it must have this name, on this shard.
+    /// The inode to link, which must not be a directory. Unless it has an anchor, it must currently be `name` in
+    /// `directory`, on this shard.
     #[prost(fixed64, tag = "1")]
     pub file: u64,
     #[prost(fixed64, tag = "2")]
     pub directory: u64,
     #[prost(bytes = "bytes", tag = "3")]
     pub name: ::prost::bytes::Bytes,
-    /// If this is of another shard, the link only gets a dead entry in the anchor (`eggs_proto::names::stub`), which dies at the instant of
-    /// the result. The caller undeletes that with UndeleteInode, or gives it up with MarkLink.
+    /// The directory of the new name. If it is on another shard, the link only gets a dead entry in the anchor
+    /// (`eggs_proto::names::stub`), which dies at the instant of the result. The caller then undeletes that
+    /// entry with `UndeleteInode`, or abandons it with `MarkLink`.
     #[prost(fixed64, tag = "4")]
     pub new_directory: u64,
     #[prost(bytes = "bytes", tag = "5")]
@@ -3377,11 +3485,12 @@ pub struct HardLinkReply {
     pub link: u64,
     #[prost(fixed64, tag = "2")]
     pub anchor: u64,
-    /// As in LinkReply.
+    /// See `LinkReply.replaced`.
     #[prost(fixed64, tag = "3")]
     pub replaced: u64,
 }
-/// A link of this shard has got or lost a name on another one. It may be repeated, and come late. From level 3 on.
+/// Records that a link on this shard has gained or lost a name on another shard. The operation may safely be
+/// repeated or arrive late. Requires level 3.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MarkLink {
     #[prost(fixed64, tag = "1")]
@@ -3391,17 +3500,18 @@ pub struct MarkLink {
     #[prost(fixed64, tag = "3")]
     pub at: u64,
 }
-/// Files and symlinks. For a hard link the answer is link, with only `replaced`.
+/// Removes the name of a file or symlink. For a hard link, the reply is `link` with only `replaced` set.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Unlink {
     #[prost(fixed64, tag = "1")]
     pub directory: u64,
     #[prost(bytes = "bytes", tag = "2")]
     pub name: ::prost::bytes::Bytes,
-    /// 0: whatever has the name.
+    /// The inode that the name must refer to, or 0 for any inode.
     #[prost(fixed64, tag = "3")]
     pub expected: u64,
-    /// A placeholder, symlink or special file stays, and the answer is NotFound. Ignored below level 4.
+    /// Do not remove a placeholder, symlink or special file, and reply `NotFound` instead. Ignored below
+    /// level 4.
     #[prost(bool, tag = "210")]
     pub spares_placeholder: bool,
 }
@@ -3423,25 +3533,26 @@ pub struct SetAttributes {
     pub set_xattrs: ::prost::alloc::vec::Vec<ExtendedAttribute>,
     #[prost(bytes = "bytes", repeated, tag = "8")]
     pub remove_xattrs: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
-    /// Refused with NoAttribute unless the inode has all of these, and with Exists if it has any of those.
+    /// The operation is rejected with `NoAttribute` unless the inode has all of `with_xattrs`, and with `Exists`
+    /// if it has any of `without_xattrs`.
     #[prost(bytes = "bytes", repeated, tag = "9")]
     pub with_xattrs: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
     #[prost(bytes = "bytes", repeated, tag = "10")]
     pub without_xattrs: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
-/// New directories on their parent's shard, in one step.
+/// Creates nested directories on their parent's shard, in one step.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LocalMkdir {
     #[prost(fixed64, tag = "1")]
     pub parent: u64,
-    /// The first one's in `parent`, every other one's in the one before; 1 to `MKDIR_NAMES_MAX` of them, together no longer than a
-    /// path.
+    /// The directory names. The first is created in `parent`, and each further directory inside the previous
+    /// directory. There must be 1 to `MKDIR_NAMES_MAX` names, together no longer than a path.
     #[prost(bytes = "bytes", repeated, tag = "2")]
     pub names: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
-    /// Of all but the last.
+    /// Attributes of all directories except the last.
     #[prost(message, optional, tag = "3")]
     pub on_the_way: ::core::option::Option<NewAttributes>,
-    /// Of the last.
+    /// Attributes of the last directory.
     #[prost(message, optional, tag = "4")]
     pub attributes: ::core::option::Option<NewAttributes>,
     #[prost(message, optional, tag = "5")]
@@ -3449,28 +3560,29 @@ pub struct LocalMkdir {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LocalMkdirReply {
-    /// The first one's; those of the others follow it.
+    /// Inode id of the first directory. The ids of the other directories follow consecutively.
     #[prost(fixed64, tag = "1")]
     pub inode: u64,
-    /// Of the parent from now on. Not in the log: `weight` is, of which the leader makes it.
+    /// The parent's placement from now on. Not stored in the log: the leader derives it from `weight`, which is.
     #[prost(enumeration = "Placing", tag = "2")]
     pub placing: i32,
-    /// What this shard has: `eggs_proto::balance`.
+    /// A measure of how much this shard holds. See `eggs_proto::balance`.
     #[prost(uint64, tag = "3")]
     pub weight: u64,
 }
-/// Answers done.
+/// Removes a directory that is on its parent's shard. The reply is `done`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LocalRmdir {
     #[prost(fixed64, tag = "1")]
     pub parent: u64,
     #[prost(bytes = "bytes", tag = "2")]
     pub name: ::prost::bytes::Bytes,
-    /// What the caller found under the name; the answer is Changed when it is something else by then.
+    /// The inode that the caller found under the name. The reply is `Changed` if the name now refers to
+    /// something else.
     #[prost(fixed64, tag = "3")]
     pub target: u64,
 }
-/// Of a file or symlink, which may be of any shard. Answers link.
+/// Moves a file or symlink, whose inode may be on any shard. The reply is `link`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LocalMove {
     #[prost(fixed64, tag = "1")]
@@ -3486,7 +3598,8 @@ pub struct LocalMove {
     #[prost(enumeration = "Replace", tag = "6")]
     pub replace: i32,
 }
-/// Of files and symlinks, which may be of any shard. Answers link: what the first name leads to now, and what it led to.
+/// Exchanges two files or symlinks, whose inodes may be on any shard. The reply is `link`, with the new and
+/// the previous target of the first name.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LocalExchange {
     #[prost(fixed64, tag = "1")]
@@ -3502,7 +3615,8 @@ pub struct LocalExchange {
     #[prost(fixed64, tag = "6")]
     pub other_target: u64,
 }
-/// Answers numbers: the first of 2^24 that nobody else gets, above 0 and below 2^52. Of shard 0 alone.
+/// Allocates 2^24 numbers, all above 0 and below 2^52, that no other caller gets. The reply is `numbers`, with
+/// the first of them. Only shard 0 handles this operation.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TakeNumbers {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3510,12 +3624,13 @@ pub struct NumbersReply {
     #[prost(uint64, tag = "1")]
     pub first: u64,
 }
-/// From here on the replicas do what this level can do.
+/// Switches the replicas to this feature level, starting with this log entry.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetLevel {
     #[prost(uint32, tag = "1")]
     pub level: u32,
-    /// Not 0, in a new cluster: the root directory keeps its past for so long, unless people have set something.
+    /// If not 0, how long the root directory of a new cluster keeps its history, unless a user has already set a
+    /// policy.
     #[prost(uint64, tag = "2")]
     pub root_keep_ns: u64,
 }
@@ -3525,53 +3640,58 @@ pub struct SetPolicy {
     pub directory: u64,
     #[prost(enumeration = "PolicyKind", tag = "2")]
     pub kind: i32,
-    /// The policy of that kind; absent: unset, inherit again.
+    /// The new policy of the given kind. If absent, the policy is unset and inherited again.
     #[prost(message, optional, tag = "3")]
     pub value: ::core::option::Option<Policies>,
 }
-/// Changes how long the past of a directory is kept. Words that are not named stay as they are.
+/// Changes how long the history of a directory is kept. Settings that the request does not mention are
+/// unchanged.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetRetention {
     #[prost(fixed64, tag = "1")]
     pub directory: u64,
     #[prost(message, optional, tag = "2")]
     pub set: ::core::option::Option<Kept>,
-    /// These are inherited again: numbers of fields of Kept.
+    /// The settings to inherit again, as field numbers of `Kept`.
     #[prost(uint32, repeated, tag = "3")]
     pub unset: ::prost::alloc::vec::Vec<u32>,
-    /// Of the named words, what held until now need not hold for another day.
+    /// Apply the changed settings immediately, instead of keeping their previous values in force for another
+    /// day.
     #[prost(bool, tag = "4")]
     pub now: bool,
-    /// From level 4 on. `now` applies to it, too.
+    /// Changes the versioning policy. `now` applies to this change too. Requires level 4.
     #[prost(enumeration = "VersioningChange", tag = "520")]
     pub versioning: i32,
-    /// Level 5: the directory puts these instants before those of its own versioning, so that versions of its predecessor keep their ids.
+    /// Level 5: instants that the directory prepends to its own list of versioning changes, so that the versions
+    /// of its predecessor keep their ids.
     #[prost(fixed64, repeated, tag = "622")]
     pub versioning_changes: ::prost::alloc::vec::Vec<u64>,
 }
-/// A reader holds these files: they are not collected for the next hour, though they may have no name any more. At most
-/// `BATCH_OPS_MAX` in one request.
+/// Protects files that a reader is using from collection for the next hour, even if they no longer have a
+/// name. At most `BATCH_OPS_MAX` files per request.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HoldFiles {
     #[prost(fixed64, repeated, tag = "1")]
     pub files: ::prost::alloc::vec::Vec<u64>,
-    /// Not 0 (level 4): the client with this random number has them open. They are neither purged nor collected for `IN_USE`.
+    /// Level 4: if not 0, the random id of a client that has the files open. The files are neither purged nor
+    /// collected for `IN_USE`.
     #[prost(fixed64, tag = "2")]
     pub holder: u64,
-    /// That client has closed them.
+    /// The client `holder` has closed the files.
     #[prost(bool, tag = "3")]
     pub release: bool,
-    /// Level 5: the holder is changing them.
+    /// Level 5: the holder is modifying the files.
     #[prost(bool, tag = "622")]
     pub is_written: bool,
 }
-/// Housekeeping: eden files past their deadline lose their writer.
+/// Housekeeping operation that expires eden files whose deadline has passed, so that their writers can no
+/// longer use them.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExpireEden {
     #[prost(uint32, tag = "1")]
     pub limit: u32,
 }
-/// Makes a directory that no edge leads to yet. Answers link.inode.
+/// Creates a directory that no edge refers to yet. The reply is `link`, with the directory in `inode`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CreateDirectory {
     #[prost(fixed64, tag = "1")]
@@ -3582,11 +3702,11 @@ pub struct CreateDirectory {
     pub attributes: ::core::option::Option<NewAttributes>,
     #[prost(message, optional, tag = "4")]
     pub more: ::core::option::Option<MoreAttributes>,
-    /// As in BeginTransaction.
+    /// See `BeginTransaction.areas`.
     #[prost(uint64, repeated, tag = "200")]
     pub areas: ::prost::alloc::vec::Vec<u64>,
 }
-/// Undo of CreateDirectory.
+/// Undoes `CreateDirectory`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DiscardDirectory {
     #[prost(fixed64, tag = "1")]
@@ -3594,7 +3714,8 @@ pub struct DiscardDirectory {
     #[prost(fixed64, tag = "2")]
     pub directory: u64,
 }
-/// Locks an empty directory before it is removed. Until it is unlocked or removed, nobody can put anything into it or change it.
+/// Locks an empty directory before it is removed. Until the directory is unlocked or removed, no other
+/// operation can add entries to it or change it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LockDirectory {
     #[prost(fixed64, tag = "1")]
@@ -3603,11 +3724,11 @@ pub struct LockDirectory {
     pub directory: u64,
     #[prost(fixed64, tag = "3")]
     pub owner: u64,
-    /// The directory was removed before and has no dead entries. Now it is locked to be purged.
+    /// The directory was removed earlier and has no dead entries. It is now being locked in order to be purged.
     #[prost(bool, tag = "40")]
     pub removed: bool,
 }
-/// Undo of LockDirectory, end of ReviveDirectory.
+/// Undoes `LockDirectory`, or completes `ReviveDirectory`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UnlockDirectory {
     #[prost(fixed64, tag = "1")]
@@ -3615,7 +3736,7 @@ pub struct UnlockDirectory {
     #[prost(fixed64, tag = "2")]
     pub directory: u64,
 }
-/// A locked directory whose name is gone loses its owner.
+/// Clears the owner of a locked directory whose name has been removed.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemoveDirectory {
     #[prost(fixed64, tag = "1")]
@@ -3623,7 +3744,7 @@ pub struct RemoveDirectory {
     #[prost(fixed64, tag = "2")]
     pub directory: u64,
 }
-/// Nobody but the transaction can change the edge until it is unlocked or unlinked.
+/// Locks an edge, so that only the transaction can change it until it is unlocked or unlinked.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LockEdge {
     #[prost(fixed64, tag = "1")]
@@ -3634,7 +3755,7 @@ pub struct LockEdge {
     pub name: ::prost::bytes::Bytes,
     #[prost(fixed64, tag = "4")]
     pub target: u64,
-    /// As in BeginTransaction.
+    /// See `BeginTransaction.areas`.
     #[prost(uint64, repeated, tag = "200")]
     pub areas: ::prost::alloc::vec::Vec<u64>,
 }
@@ -3659,20 +3780,21 @@ pub struct LinkEdge {
     pub target: u64,
     #[prost(enumeration = "Replace", tag = "5")]
     pub replace: i32,
-    /// Of an inode that is moved.
+    /// The previous name, if the inode is being moved.
     #[prost(message, optional, tag = "6")]
     pub came_from: ::core::option::Option<OtherName>,
-    /// Not 0, from level 3 on: the name must lead to this directory, which the transaction has locked. It moves to the dead map.
+    /// If not 0, the name must refer to this directory, which the transaction has locked. The directory's entry
+    /// moves to the dead map. Requires level 3.
     #[prost(fixed64, tag = "140")]
     pub replaced_directory: u64,
-    /// As in ShardCommand, of the transaction's caller.
+    /// The login of the transaction's caller. See `ShardCommand.by`.
     #[prost(string, tag = "180")]
     pub by: ::prost::alloc::string::String,
-    /// As in BeginTransaction.
+    /// See `BeginTransaction.areas`.
     #[prost(uint64, repeated, tag = "200")]
     pub areas: ::prost::alloc::vec::Vec<u64>,
 }
-/// The living entry moves to the dead map.
+/// Moves a living entry to the dead map.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UnlinkEdge {
     #[prost(fixed64, tag = "1")]
@@ -3683,15 +3805,16 @@ pub struct UnlinkEdge {
     pub name: ::prost::bytes::Bytes,
     #[prost(fixed64, tag = "4")]
     pub target: u64,
-    /// False: the inode lives on elsewhere.
+    /// Whether the dead entry owns the inode. False if the inode lives on under another name.
     #[prost(bool, tag = "5")]
     pub owned: bool,
-    /// The instant it was linked elsewhere: both names change at one instant. 0: it dies now.
+    /// The instant at which the inode was linked elsewhere, so that both names change at the same instant. If 0,
+    /// the entry dies now.
     #[prost(fixed64, tag = "6")]
     pub died_at: u64,
     #[prost(message, optional, tag = "7")]
     pub went_to: ::core::option::Option<OtherName>,
-    /// As in ShardCommand, of the transaction's caller.
+    /// The login of the transaction's caller. See `ShardCommand.by`.
     #[prost(string, tag = "180")]
     pub by: ::prost::alloc::string::String,
 }
@@ -3704,49 +3827,51 @@ pub struct SetOwner {
     #[prost(fixed64, tag = "3")]
     pub owner: u64,
 }
-/// The coordinator has recorded these as finished: their outcomes may go.
+/// Lets the shard delete the outcomes of transactions that the coordinator has recorded as finished.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ForgetTransactions {
     #[prost(fixed64, repeated, tag = "1")]
     pub transactions: ::prost::alloc::vec::Vec<u64>,
-    /// Every transaction below this one has finished and was forgotten everywhere: a late duplicate of
-    /// one of its steps is refused (StaleSession), never run. Never falls; 0 says nothing.
+    /// Every transaction below this id has finished and been forgotten everywhere. A late duplicate of one of
+    /// its steps is rejected with `StaleSession` and never executed. The floor never decreases, and 0 leaves it
+    /// unchanged.
     #[prost(fixed64, tag = "2")]
     pub floor: u64,
 }
-/// Makes a directory that no edge leads to yet, in it the directory of the first name, in that the one of the next, and so
-/// on. Answers link.inode: the first; the counters of the others follow on its own.
+/// Creates a directory that no edge refers to yet, and inside it a chain of nested directories with the given
+/// names. The reply is `link`, with the first directory in `inode`. The inode counters of the other
+/// directories follow consecutively.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CreateDirectories {
     #[prost(fixed64, tag = "1")]
     pub transaction: u64,
-    /// Of the first.
+    /// The parent of the first directory.
     #[prost(fixed64, tag = "2")]
     pub owner: u64,
     #[prost(bytes = "bytes", repeated, tag = "3")]
     pub names: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
-    /// Of all but the last.
+    /// Attributes of all directories except the last.
     #[prost(message, optional, tag = "4")]
     pub on_the_way: ::core::option::Option<NewAttributes>,
-    /// Of the last.
+    /// Attributes of the last directory.
     #[prost(message, optional, tag = "5")]
     pub attributes: ::core::option::Option<NewAttributes>,
-    /// As in BeginTransaction.
+    /// See `BeginTransaction.areas`.
     #[prost(uint64, repeated, tag = "200")]
     pub areas: ::prost::alloc::vec::Vec<u64>,
 }
-/// Undo of CreateDirectories.
+/// Undoes `CreateDirectories`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DiscardDirectories {
     #[prost(fixed64, tag = "1")]
     pub transaction: u64,
-    /// The first.
+    /// The first directory that was created.
     #[prost(fixed64, tag = "2")]
     pub directory: u64,
     #[prost(bytes = "bytes", repeated, tag = "3")]
     pub names: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
-/// The name leads to another inode from now on; the one it led to lives on elsewhere.
+/// Points a name at another inode from now on. The previous target lives on under another name.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExchangeEdge {
     #[prost(fixed64, tag = "1")]
@@ -3759,18 +3884,18 @@ pub struct ExchangeEdge {
     pub target: u64,
     #[prost(fixed64, tag = "5")]
     pub new_target: u64,
-    /// The name that the exchange is with.
+    /// The other name in the exchange.
     #[prost(message, optional, tag = "6")]
     pub other: ::core::option::Option<OtherName>,
-    /// As in ShardCommand, of the transaction's caller.
+    /// The login of the transaction's caller. See `ShardCommand.by`.
     #[prost(string, tag = "180")]
     pub by: ::prost::alloc::string::String,
-    /// As in BeginTransaction.
+    /// See `BeginTransaction.areas`.
     #[prost(uint64, repeated, tag = "200")]
     pub areas: ::prost::alloc::vec::Vec<u64>,
 }
-/// A name that the transaction has locked leads to another inode as of an instant since which nobody could read it as what
-/// it was; it is unlocked.
+/// Points a name that the transaction has locked at another inode as of `exchanged_at`, and unlocks the name.
+/// No reader can have seen the old target since that instant.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SettleEdge {
     #[prost(fixed64, tag = "1")]
@@ -3787,11 +3912,12 @@ pub struct SettleEdge {
     pub exchanged_at: u64,
     #[prost(message, optional, tag = "7")]
     pub other: ::core::option::Option<OtherName>,
-    /// As in ShardCommand, of the transaction's caller.
+    /// The login of the transaction's caller. See `ShardCommand.by`.
     #[prost(string, tag = "180")]
     pub by: ::prost::alloc::string::String,
 }
-/// SetOwner of several directories of one shard, each as if alone; none if one is refused.
+/// Applies `SetOwner` to several directories on one shard, each as if it were sent alone. If one change is
+/// rejected, none is applied.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetOwners {
     #[prost(fixed64, tag = "1")]
@@ -3806,25 +3932,27 @@ pub struct DirectoryOwner {
     #[prost(fixed64, tag = "2")]
     pub owner: u64,
 }
-/// A dead entry that owns its target comes back to life: a new entry, from now on. What the past shows stays as it was; the
-/// dead entry does not own the target any more. Files and symlinks, within their directory; the coordinator does the others.
+/// Restores a dead entry that owns its target, by creating a new entry that is visible from now on. History is
+/// unchanged, and the dead entry no longer owns the target. Handles files and symlinks within their directory.
+/// The coordinator handles all other cases.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Undelete {
     #[prost(fixed64, tag = "1")]
     pub directory: u64,
     #[prost(bytes = "bytes", tag = "2")]
     pub name: ::prost::bytes::Bytes,
-    /// The death that is undone.
+    /// The death time of the entry to restore.
     #[prost(fixed64, tag = "3")]
     pub died_at: u64,
     #[prost(fixed64, tag = "4")]
     pub target: u64,
-    /// Empty: the name it had.
+    /// The name to restore the entry under. If empty, the original name is used.
     #[prost(bytes = "bytes", tag = "5")]
     pub new_name: ::prost::bytes::Bytes,
 }
-/// A dead entry goes for good; when it owns a file of this shard, the file goes with it and its blocks may be erased. The
-/// coordinator purges those that own a directory, or a file of another shard. A file that is lent stays (`Attributes.nameless`).
+/// Permanently removes a dead entry. If the entry owns a file on this shard, the file is removed too, and its
+/// blocks may be erased. The coordinator purges entries that own a directory or a file on another shard. A
+/// file that is lent is kept (`Attributes.nameless`).
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Purge {
     #[prost(fixed64, tag = "1")]
@@ -3835,13 +3963,15 @@ pub struct Purge {
     pub died_at: u64,
     #[prost(fixed64, tag = "4")]
     pub target: u64,
-    /// The caller saw that the entry owns its target: refused with NotOwned when it does not any more.
+    /// The caller saw that the entry owns its target. The operation is rejected with `NotOwned` if that is no
+    /// longer true.
     #[prost(bool, tag = "5")]
     pub owned: bool,
     #[prost(message, optional, tag = "6")]
     pub removal: ::core::option::Option<Removal>,
 }
-/// A removed directory gets an owner again, locked: no name leads to it yet. Undo: RemoveDirectory.
+/// Gives a removed directory an owner again and locks it, because no name refers to it yet. Undone by
+/// `RemoveDirectory`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReviveDirectory {
     #[prost(fixed64, tag = "1")]
@@ -3851,7 +3981,7 @@ pub struct ReviveDirectory {
     #[prost(fixed64, tag = "3")]
     pub owner: u64,
 }
-/// As Undelete, also of a directory.
+/// Like `Undelete`, but also works for a directory.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UndeleteEdge {
     #[prost(fixed64, tag = "1")]
@@ -3867,7 +3997,8 @@ pub struct UndeleteEdge {
     #[prost(bytes = "bytes", tag = "6")]
     pub new_name: ::prost::bytes::Bytes,
 }
-/// Nobody but the transaction brings back or purges the target of a dead entry, which owns it, until it is freed.
+/// Locks a dead entry that owns its target. Until the entry is freed, only the transaction can restore or
+/// purge the target.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LockDeadEdge {
     #[prost(fixed64, tag = "1")]
@@ -3880,7 +4011,7 @@ pub struct LockDeadEdge {
     pub died_at: u64,
     #[prost(fixed64, tag = "5")]
     pub target: u64,
-    /// As in BeginTransaction.
+    /// See `BeginTransaction.areas`.
     #[prost(uint64, repeated, tag = "200")]
     pub areas: ::prost::alloc::vec::Vec<u64>,
 }
@@ -3894,11 +4025,12 @@ pub struct FreeDeadEdge {
     pub name: ::prost::bytes::Bytes,
     #[prost(fixed64, tag = "4")]
     pub died_at: u64,
-    /// The target lives elsewhere: the entry does not own it any more. False: undo of LockDeadEdge.
+    /// If true, the target now lives elsewhere, and the entry no longer owns it. If false, the operation undoes
+    /// `LockDeadEdge`.
     #[prost(bool, tag = "5")]
     pub lives: bool,
 }
-/// A dead entry that owns its target goes for good; the target is purged next.
+/// Permanently removes a dead entry that owns its target. The target is purged in the next step.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PurgeDeadEdge {
     #[prost(fixed64, tag = "1")]
@@ -3914,7 +4046,7 @@ pub struct PurgeDeadEdge {
     #[prost(message, optional, tag = "6")]
     pub removal: ::core::option::Option<Removal>,
 }
-/// A file that no entry owns goes for good.
+/// Permanently removes a file that no entry owns.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PurgeFile {
     #[prost(fixed64, tag = "1")]
@@ -3922,7 +4054,8 @@ pub struct PurgeFile {
     #[prost(fixed64, tag = "2")]
     pub file: u64,
 }
-/// A removed directory without any entry, locked, that no entry owns, goes for good.
+/// Permanently removes a directory that has been removed, is locked, has no entries, and is not owned by any
+/// entry.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PurgeDirectory {
     #[prost(fixed64, tag = "1")]
@@ -3930,8 +4063,9 @@ pub struct PurgeDirectory {
     #[prost(fixed64, tag = "2")]
     pub directory: u64,
 }
-/// Places copies of some blocks of a span elsewhere: same size, same CRCs, other block services, in the failure
-/// domains the others leave. They belong to an eden file until SwapBlocks makes them the span's. Answers eden.
+/// Places copies of some blocks of a span on other block services, in failure domains that the span's other
+/// blocks do not use. The copies have the same size and CRCs. They belong to an eden file until `SwapBlocks`
+/// moves them into the span. The reply is `eden`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PlaceReplacements {
     #[prost(fixed64, tag = "1")]
@@ -3939,7 +4073,8 @@ pub struct PlaceReplacements {
     /// Where the span begins.
     #[prost(uint64, tag = "2")]
     pub offset: u64,
-    /// Indexes in the span, and the blocks that are there (so that a span changed meanwhile is not meant).
+    /// Indexes of the blocks in the span, and the ids of the blocks at those indexes, so that a span that has
+    /// changed in the meantime is detected.
     #[prost(uint32, repeated, tag = "3")]
     pub indexes: ::prost::alloc::vec::Vec<u32>,
     #[prost(fixed64, repeated, tag = "4")]
@@ -3947,25 +4082,25 @@ pub struct PlaceReplacements {
     /// Block services not to use.
     #[prost(fixed64, repeated, tag = "5")]
     pub avoid: ::prost::alloc::vec::Vec<u64>,
-    /// Only these, when there are any.
+    /// If not empty, use only these block services.
     #[prost(fixed64, repeated, tag = "6")]
     pub only: ::prost::alloc::vec::Vec<u64>,
 }
-/// The blocks of PlaceReplacements take the place of those they copy, which become garbage. Refused with Changed when those
-/// are not the span's any more. Nothing a reader can see changes.
+/// Replaces blocks of a span with their copies from `PlaceReplacements`. The old blocks become garbage.
+/// Rejected with `Changed` if the old blocks no longer belong to the span. Readers see no change.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SwapBlocks {
-    /// Of the eden file.
+    /// Id and cookie of the eden file.
     #[prost(fixed64, tag = "1")]
     pub eden: u64,
     #[prost(fixed64, tag = "2")]
     pub cookie: u64,
-    /// In the order of the placement.
+    /// The write proofs, in placement order.
     #[prost(bytes = "bytes", repeated, tag = "3")]
     pub proofs: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
-/// The spans of an eden file, whose contents are the same (size and CRC), take the place of a published file's, which
-/// become garbage. So do its pieces and loans. The eden file must have neither.
+/// Replaces the spans of a published file with the spans of an eden file that has the same contents (size and
+/// CRC). The old spans, pieces and loans become garbage. The eden file must have no pieces or loans.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SwapContents {
     #[prost(fixed64, tag = "1")]
@@ -3977,7 +4112,8 @@ pub struct SwapContents {
     #[prost(message, optional, tag = "4")]
     pub certify: ::core::option::Option<CertifySpan>,
 }
-/// Changes where one span of a published file is. Refused with Changed if the span is not as the change expects.
+/// Changes where one span of a published file is stored. Rejected with `Changed` if the span is not in the
+/// state that the change expects.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SwapSpan {
     #[prost(fixed64, tag = "1")]
@@ -3994,31 +4130,32 @@ pub mod swap_span {
     pub enum Change {
         #[prost(message, tag = "3")]
         Add(super::AddCopy),
-        /// These name the block of the copy.
+        /// `drop_disks` and `drop_copy` both give the block id of the copy in the bucket.
         #[prost(fixed64, tag = "4")]
         DropDisks(u64),
         #[prost(fixed64, tag = "5")]
         DropCopy(u64),
-        /// From level 4 on: blocks on disks replace the object of a span that is only in a bucket.
+        /// Replaces the object of a span that is only in a bucket with blocks on disks. Requires level 4.
         #[prost(message, tag = "6")]
         ToDisks(super::AddCopy),
-        /// From level 5 on.
+        /// Requires level 5.
         #[prost(message, tag = "600")]
         Refit(super::Refit),
         #[prost(enumeration = "super::Fit", tag = "601")]
         SetFit(i32),
     }
 }
-/// Other blocks on disks replace those of a fitted span. Its copy in a bucket stays.
+/// Replaces the blocks of a fitted span with other blocks on disks. The span's copy in a bucket is kept.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Refit {
     #[prost(message, optional, tag = "1")]
     pub blocks: ::core::option::Option<AddCopy>,
-    /// Of the span for which the new layout was chosen.
+    /// The first block of the span for which the new layout was chosen.
     #[prost(fixed64, tag = "2")]
     pub first_block: u64,
 }
-/// An eden file of the same shard whose only span is in progress, with the same size and CRC. It ends with this.
+/// An eden file on the same shard whose only span is in progress, and has the same size and CRC as the span
+/// being changed. The operation consumes the eden file.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AddCopy {
     #[prost(fixed64, tag = "1")]
@@ -4028,7 +4165,7 @@ pub struct AddCopy {
     #[prost(message, optional, tag = "3")]
     pub certify: ::core::option::Option<CertifySpan>,
 }
-/// Changes words of a directory. Those that have a value in `unset` are inherited again.
+/// Changes the tiering settings of a directory. Settings that have a value in `unset` are inherited again.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetTiers {
     #[prost(fixed64, tag = "1")]
@@ -4038,15 +4175,16 @@ pub struct SetTiers {
     #[prost(message, optional, tag = "3")]
     pub unset: ::core::option::Option<Tiers>,
 }
-/// Dead entries of one directory go that nothing keeps any more, with the files of this shard that they own, and from level 3 on
-/// with its directories that are empty. Those that must not go are left out, and named in the answer.
+/// Removes dead entries of one directory that nothing keeps any more. Also removes the files on this shard
+/// that the entries own and, from level 3 on, the empty directories on this shard that they own. Entries that
+/// must be kept are skipped and listed in the reply.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Collect {
     #[prost(fixed64, tag = "1")]
     pub directory: u64,
     #[prost(message, optional, tag = "2")]
     pub removal: ::core::option::Option<Removal>,
-    /// 1 to `BATCH_OPS_MAX` of them.
+    /// The entries to remove: 1 to `BATCH_OPS_MAX`.
     #[prost(message, repeated, tag = "3")]
     pub deaths: ::prost::alloc::vec::Vec<CollectedDeath>,
 }
@@ -4061,40 +4199,42 @@ pub struct CollectedDeath {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CollectReply {
-    /// The files that went, also nameless ones that have lost their last loan, and the bytes of their own spans.
+    /// Number of files removed, including nameless files that lost their last loan, and the bytes of their own
+    /// spans.
     #[prost(uint64, tag = "1")]
     pub files: u64,
     #[prost(uint64, tag = "2")]
     pub bytes: u64,
-    /// Indexes of the entries that stay: undeleted, locked or held by a reader, or died too short a time ago, or an older name of the
-    /// same inode is still there.
+    /// Indexes of the entries that were kept, because they were undeleted, are locked, are held by a reader,
+    /// died too recently, or an older name of the same inode still exists.
     #[prost(uint32, repeated, tag = "3")]
     pub left: ::prost::alloc::vec::Vec<u32>,
-    /// The same of files whose entries went, and which stay because they are lent.
+    /// Number and bytes of the files whose entries were removed, but which are kept because they are lent.
     #[prost(uint64, tag = "80")]
     pub lent_files: u64,
     #[prost(uint64, tag = "81")]
     pub lent_bytes: u64,
-    /// From level 4 on: indexes of the entries that were gone before.
+    /// Since level 4: indexes of the entries that had already been removed.
     #[prost(uint32, repeated, tag = "410")]
     pub absent: ::prost::alloc::vec::Vec<u32>,
 }
-/// The collector has looked at the dead entries of a directory, or at where it was.
+/// Records that the collector has checked a directory's dead entries or its former parents.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Visited {
     #[prost(fixed64, tag = "1")]
     pub directory: u64,
-    /// When it looks at the entries again; 0: as planned.
+    /// When the collector should check the entries again, or 0 to keep the planned time.
     #[prost(fixed64, tag = "2")]
     pub next: u64,
-    /// Former parents of the directory that keep nothing any more, in it or below it.
+    /// Former parents that no longer keep anything in or below the directory.
     #[prost(message, repeated, tag = "3")]
     pub over: ::prost::alloc::vec::Vec<FormerParent>,
-    /// Set if it has looked at the entries: the bytes of those that only snapshots keep. Ignored below level 3.
+    /// Bytes of the entries that only snapshots keep. Set only if the collector has checked the entries. Ignored
+    /// below level 3.
     #[prost(uint64, optional, tag = "180")]
     pub pinned_bytes: ::core::option::Option<u64>,
 }
-/// One step in removing archived attributes that no snapshot has. From level 4 on.
+/// Performs one step of removing archived attributes that no snapshot needs. Requires level 4.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CollectAttributes {
     #[prost(message, optional, tag = "1")]
@@ -4102,32 +4242,34 @@ pub struct CollectAttributes {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CollectAttributesReply {
-    /// Another step has work.
+    /// There is work left for another step.
     #[prost(bool, tag = "1")]
     pub more: bool,
 }
-/// One step in counting the spans that were stored before level 3, or before a disk moved to another failure domain.
+/// One step in counting the spans that were stored before level 3, or before a disk moved to another failure
+/// domain.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CountSpans {}
-/// New ids begin far behind those that the lost copies may have given out.
+/// Makes new ids start far beyond any ids that the lost replicas may have allocated.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SkipNumbers {
-    /// From level 4 on: how many restores there were since the backup, this one included. 0: it is not a restore.
+    /// Since level 4: the number of restores since the backup, including this restore. 0 if this is not a
+    /// restore.
     #[prost(uint32, tag = "1")]
     pub restores: u32,
 }
-/// Every block of these files was looked at, and was right.
+/// Records that every block of these files was checked and found correct.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RecordScrub {
     #[prost(fixed64, repeated, tag = "1")]
     pub files: ::prost::alloc::vec::Vec<u64>,
 }
-/// These blocks are erased: the proofs of it.
+/// Reports erased blocks, with their proofs of erasure.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ForgetGarbage {
     #[prost(message, repeated, tag = "1")]
     pub blocks: ::prost::alloc::vec::Vec<ErasedBlock>,
-    /// These loans are returned.
+    /// Loans that have been returned.
     #[prost(message, repeated, tag = "80")]
     pub loans: ::prost::alloc::vec::Vec<GarbageLoan>,
 }
@@ -4139,11 +4281,13 @@ pub struct ErasedBlock {
     pub block_service: u64,
     #[prost(fixed64, tag = "3")]
     pub block: u64,
-    /// Empty: the block service is decommissioned or gone for good, and nothing can be erased there.
+    /// Proof of erasure. Empty if the block service is decommissioned or permanently gone, so that nothing can
+    /// be erased there.
     #[prost(bytes = "bytes", tag = "4")]
     pub proof: ::prost::bytes::Bytes,
 }
-/// While the lease lasts, only requests with its token read or change the present names of the directory. Others get Busy.
+/// Takes a hold (write delegation) on a directory. While the lease lasts, only requests with the lease's token
+/// can read or change the directory's current names. Other requests get `Busy`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TakeHold {
     #[prost(fixed64, tag = "1")]
@@ -4168,13 +4312,14 @@ pub struct ReleaseHolds {
     #[prost(fixed64, repeated, tag = "2")]
     pub directories: ::prost::alloc::vec::Vec<u64>,
 }
-/// Of the leader, when it has refused a request because of a hold.
+/// Proposed by the leader to recall a hold, after it has rejected a request because of that hold.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RecallHold {
     #[prost(fixed64, tag = "1")]
     pub directory: u64,
 }
-/// Ids that the holder gives to new inodes, in rising order. Answers NumbersReply with the first id.
+/// Reserves ids that the holder assigns to new inodes, in ascending order. The reply is a `NumbersReply` with
+/// the first id.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReserveInodes {
     #[prost(fixed64, tag = "1")]
@@ -4192,22 +4337,26 @@ pub struct InodeRange {
     #[prost(fixed64, tag = "2")]
     pub end: u64,
 }
-/// The operations of a Write come from the queue of a holder. They are refused once its lease has ended, and so are all after a refusal.
+/// Indicates that the operations of a `Write` come from a holder's queue. They are rejected once the holder's
+/// lease has ended. After one operation is rejected, all later operations are rejected too.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Queue {
     /// One for each operation.
     #[prost(message, repeated, tag = "1")]
     pub ops: ::prost::alloc::vec::Vec<Queued>,
 }
-/// What a holder saw when it answered a change that it sends after its lease. If another client has changed that, the change is refused.
+/// The state that a holder saw when it acknowledged a change which it sends after its lease has ended. The
+/// change is rejected if another client has modified that state.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Unchanged {
-    /// Of Rename and LocalMove: what the old name and the new name led to. 0: no condition.
+    /// For `Rename` and `LocalMove`, the inodes that the old name and the new name referred to. 0 means no
+    /// condition.
     #[prost(fixed64, tag = "1")]
     pub moved: u64,
     #[prost(fixed64, tag = "2")]
     pub replaced: u64,
-    /// Of SetAttributes: the former values. Only those that the operation changes are compared, and `mtime` not for a directory.
+    /// For `SetAttributes`, the previous values. Only the attributes that the operation changes are compared,
+    /// and `mtime` is not compared for a directory.
     #[prost(uint32, tag = "3")]
     pub mode: u32,
     #[prost(uint32, tag = "4")]
@@ -4221,24 +4370,26 @@ pub struct Unchanged {
 pub struct Queued {
     #[prost(fixed64, tag = "1")]
     pub lease: u64,
-    /// The time that programs were shown for the change. Attributes get it; the past has the real instant.
+    /// The time of the change as shown to applications. The attributes get this time, while history records the
+    /// real instant.
     #[prost(fixed64, tag = "2")]
     pub shown_at: u64,
-    /// The reserved id of the inode that the operation makes.
+    /// The reserved id of the inode that the operation creates.
     #[prost(fixed64, tag = "3")]
     pub inode: u64,
 }
-/// A lease for shared holds, of `READER_LEASE`. AwaitRecall renews it. Answers lease, without `ends_at`.
+/// Takes a lease for shared holds (read delegations), which lasts `READER_LEASE` and is renewed by
+/// `AwaitRecall`. The reply is `lease`, without `ends_at`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TakeReaderLease {
-    /// A secret random number, not 0. Every use of the lease shows it.
+    /// A secret non-zero random number, which every use of the lease must present.
     #[prost(fixed64, tag = "1")]
     pub token: u64,
-    /// As in TakeLease.
+    /// See `TakeLease.holder`.
     #[prost(string, tag = "2")]
     pub holder: ::prost::alloc::string::String,
 }
-/// A reader's lease on the shard that is asked. With a wrong token it counts as ended.
+/// A reader's lease on the shard that receives the request. With a wrong token, the lease is treated as ended.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Reader {
     #[prost(fixed64, tag = "1")]
@@ -4246,65 +4397,75 @@ pub struct Reader {
     #[prost(fixed64, tag = "2")]
     pub token: u64,
 }
-/// The reader has stopped answering from its holds, and gives them all back.
+/// Releases all of a reader's holds, after the reader has stopped serving reads from them.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EndReaderLease {
     #[prost(message, optional, tag = "1")]
     pub reader: ::core::option::Option<Reader>,
 }
-/// Of the shard's own leader, which has not renewed the lease for a lifetime and never will.
+/// Proposed by the shard's own leader when it has not renewed the lease for a full lifetime, and will never
+/// renew it again.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExpireReaderLease {
     #[prost(fixed64, tag = "1")]
     pub lease: u64,
 }
-/// The leader grants these before it reads, so a grant covers what the same read brings. It refuses silently: directories that are
-/// of another shard, removed, outside the caller's areas, held by TakeHold, being changed or recently recalled, and all of them while the
-/// reader has not acknowledged the leader's session. A refusal does not end a hold that the reader has.
+/// Requests shared holds on directories. The leader grants them before it reads, so a grant covers the data
+/// that the same read returns.
+///
+/// The leader silently denies directories that are on another shard, removed, outside the caller's areas, held
+/// by `TakeHold`, being changed or recently recalled. It denies all directories while the reader has not
+/// acknowledged the leader's session. A denial does not end a hold that the reader already has.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Share {
     #[prost(message, optional, tag = "1")]
     pub reader: ::core::option::Option<Reader>,
-    /// Only the first `SHARE_MAX` count.
+    /// The directories to hold. Only the first `SHARE_MAX` are considered.
     #[prost(fixed64, repeated, tag = "2")]
     pub directories: ::prost::alloc::vec::Vec<u64>,
-    /// As in TakeLease: directories that the reader itself holds by TakeHold are granted, because it knows what it has queued.
+    /// The reader's `TakeLease.token`. Directories that the reader itself holds through `TakeHold` are granted,
+    /// because the reader knows which changes it has queued.
     #[prost(fixed64, tag = "3")]
     pub token: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Shared {
-    /// As in AwaitRecallReply. The reader ignores a grant unless this is the session of its last AwaitRecallReply.
+    /// See `AwaitRecallReply.session`. The reader ignores a grant unless this is the session of its last
+    /// `AwaitRecallReply`.
     #[prost(fixed64, tag = "1")]
     pub session: u64,
-    /// Until its recall is acknowledged, no other client changes the living names of each, its attributes and policies, or the attributes
-    /// whose `home` it is. Those that the reader held already are included.
+    /// The granted directories, including directories that the reader already held. Until the reader
+    /// acknowledges a directory's recall, no other client changes its living names, its attributes and policies,
+    /// or the attributes whose `home` it is.
     #[prost(fixed64, repeated, tag = "2")]
     pub directories: ::prost::alloc::vec::Vec<u64>,
 }
-/// Renews a reader's lease. The leader keeps the request while it has nothing to report, and may answer earlier. A reader sends one at a
-/// time, and trusts its holds for `READER_TRUST` from when it sent the last one that was answered. Refused with LeaseEnded.
+/// Renews a reader's lease. The leader delays the reply while it has nothing to report, but may reply earlier.
+/// A reader sends one request at a time, and trusts its holds for `READER_TRUST` after it sent the last
+/// request that got a reply. Rejected with `LeaseEnded` if the lease has ended.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AwaitRecall {
     #[prost(message, optional, tag = "1")]
     pub reader: ::core::option::Option<Reader>,
-    /// Of the last reply, or 0. They acknowledge it: the reader has dropped what that reply has recalled.
+    /// The `session` and `latest` values of the last reply, or 0. Sending them acknowledges that the reader has
+    /// dropped the holds which that reply recalled.
     #[prost(fixed64, tag = "2")]
     pub session: u64,
     #[prost(uint64, tag = "3")]
     pub acknowledged: u64,
-    /// At most `AWAIT_RECALL_MAX` counts.
+    /// How long to wait. Capped at `AWAIT_RECALL_MAX`.
     #[prost(uint32, tag = "4")]
     pub wait_ms: u32,
-    /// Directories that the reader does not want any more. The leader recalls them like others, so this may come late or twice. Only the
-    /// first `READER_HOLDS_MAX` count.
+    /// Directories that the reader no longer wants to hold. The leader recalls them like any other directory, so
+    /// an entry may safely arrive late or twice. Only the first `READER_HOLDS_MAX` are considered.
     #[prost(fixed64, repeated, tag = "5")]
     pub unwanted: ::prost::alloc::vec::Vec<u64>,
 }
-/// The reader drops what this recalls before it uses the renewal.
+/// The reader must drop the holds that this reply recalls before it relies on the renewal.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AwaitRecallReply {
-    /// A random number, not 0, for one leader's memory. If it is not that of the request, all holds are recalled.
+    /// A non-zero random number that identifies one leader's in-memory state. If it differs from the request's
+    /// `session`, all holds are recalled.
     #[prost(fixed64, tag = "1")]
     pub session: u64,
     /// The number of the reader's latest recall in this session, for `AwaitRecall.acknowledged`.
@@ -4314,34 +4475,36 @@ pub struct AwaitRecallReply {
     #[prost(fixed64, repeated, tag = "3")]
     pub recalled: ::prost::alloc::vec::Vec<u64>,
 }
-/// The totals of a directory with all below it, or of a file, and where they belong.
+/// The totals of a directory tree or of a file, and the directory in which they are counted.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TotalsReport {
     #[prost(fixed64, tag = "1")]
     pub inode: u64,
     #[prost(message, optional, tag = "2")]
     pub totals: ::core::option::Option<Totals>,
-    /// Rises with every change of `totals`. Of a file it is 0 unless the file is untold.
+    /// Increases with every change of `totals`. For a file, the value is 0 unless the file is unpropagated.
     #[prost(fixed64, tag = "3")]
     pub version: u64,
-    /// The directory whose entry owns it, and the `created_at` of that entry. 0: it is the root or an anchor, or CountIn has not come yet.
+    /// The directory whose entry owns the inode, and the `created_at` of that entry. 0 if the inode is the root
+    /// or an anchor, or if no `CountIn` has arrived yet.
     #[prost(fixed64, tag = "4")]
     pub counted_in: u64,
     #[prost(fixed64, tag = "5")]
     pub counted_since: u64,
-    /// The part of `totals` that comes from no child.
+    /// The part of `totals` that does not come from children.
     #[prost(message, optional, tag = "6")]
     pub own: ::core::option::Option<Totals>,
-    /// Some entries of the directory are not counted yet. Of an anchor: some of its links are not marked as untold yet.
+    /// Some entries of the directory have not been counted yet. For an anchor, some of its links have not been
+    /// marked as unpropagated yet.
     #[prost(bool, tag = "7")]
     pub is_counting: bool,
     #[prost(message, optional, tag = "8")]
     pub quota: ::core::option::Option<Quota>,
 }
-/// Nothing is answered of inodes that are not there.
+/// Returns the totals of inodes. Inodes that do not exist are omitted from the reply.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetTotals {
-    /// At most `PAGE_ENTRIES_MAX`.
+    /// The inodes to look up. At most `PAGE_ENTRIES_MAX`.
     #[prost(fixed64, repeated, tag = "1")]
     pub inodes: ::prost::alloc::vec::Vec<u64>,
 }
@@ -4350,14 +4513,16 @@ pub struct GetTotalsReply {
     #[prost(message, repeated, tag = "1")]
     pub reports: ::prost::alloc::vec::Vec<TotalsReport>,
 }
-/// The entries of a directory that have totals of their own: directories, hard links and files of other shards, in the order of their ids.
+/// Lists the entries of a directory that have their own totals, in id order: directories, hard links, and
+/// files on other shards.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListChildren {
     #[prost(fixed64, tag = "1")]
     pub directory: u64,
     #[prost(fixed64, tag = "2")]
     pub after_inode: u64,
-    /// Leaves out links and files. If one of them is awaited, the directory's totals lack its size, and the reply says `more`.
+    /// Omit links and files. If the totals of an omitted child are still awaited, the directory's totals lack
+    /// its size, and the reply sets `more`.
     #[prost(bool, tag = "3")]
     pub directories_only: bool,
 }
@@ -4376,49 +4541,51 @@ pub struct Child {
     pub inode: u64,
     #[prost(bytes = "bytes", tag = "2")]
     pub name: ::prost::bytes::Bytes,
-    /// The `created_at` of its entry.
+    /// The `created_at` of the child's entry.
     #[prost(fixed64, tag = "3")]
     pub since: u64,
     #[prost(bool, tag = "4")]
     pub dead: bool,
     #[prost(message, optional, tag = "5")]
     pub totals: ::core::option::Option<Totals>,
-    /// Its totals have not come yet.
+    /// The child's totals have not arrived yet.
     #[prost(bool, tag = "6")]
     pub is_awaited: bool,
 }
-/// The inodes whose changes may not have reached the root, of those of `shards` that the host leads.
+/// Lists the unpropagated inodes, whose changes may not have reached the root's totals. Covers the shards in
+/// `shards` that the host leads.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListUntold {
     #[prost(uint32, repeated, tag = "1")]
     pub shards: ::prost::alloc::vec::Vec<u32>,
-    /// To continue the first of them: the `cursor` of the reply before.
+    /// The `cursor` of the previous reply, to continue listing the first shard in `shards`.
     #[prost(bytes = "bytes", tag = "2")]
     pub cursor: ::prost::bytes::Bytes,
-    /// Not 0: shards at which something may still happen at this instant or before are left out.
+    /// If not 0, shards on which a change may still happen at or before this instant are omitted.
     #[prost(fixed64, tag = "3")]
     pub at: u64,
-    /// The answer may be old, and wakes no group.
+    /// Allow a stale reply, which does not wake any sleeping group.
     #[prost(bool, tag = "4")]
     pub may_be_old: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListUntoldReply {
-    /// These were listed to their end.
+    /// The shards that were listed completely.
     #[prost(uint32, repeated, tag = "1")]
     pub shards: ::prost::alloc::vec::Vec<u32>,
     #[prost(message, repeated, tag = "2")]
     pub untold: ::prost::alloc::vec::Vec<TotalsReport>,
-    /// Children whose totals have not come yet.
+    /// Children whose totals have not arrived yet.
     #[prost(message, repeated, tag = "3")]
     pub awaited: ::prost::alloc::vec::Vec<CountIn>,
-    /// Not empty: the page has ended in `cursor_shard`.
+    /// If not empty, the page ended at this position in `cursor_shard`.
     #[prost(bytes = "bytes", tag = "4")]
     pub cursor: ::prost::bytes::Bytes,
     #[prost(uint32, tag = "5")]
     pub cursor_shard: u32,
 }
-/// From now on the totals of an inode belong to this directory, unless it knows of a later entry. It becomes untold. Answers totals.
+/// Counts an inode's totals in this directory from now on, unless the inode has already recorded a later
+/// entry. The inode becomes unpropagated. The reply is `totals`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CountIn {
     #[prost(fixed64, tag = "1")]
@@ -4428,19 +4595,22 @@ pub struct CountIn {
     #[prost(fixed64, tag = "3")]
     pub since: u64,
 }
-/// One step in counting the entries that were made below level 3, or in marking the links of an anchor. Answers totals.
+/// Performs one step of counting the entries that were created below level 3, or of marking the links of an
+/// anchor. The reply is `totals`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CountEntries {
     #[prost(fixed64, tag = "1")]
     pub directory: u64,
 }
-/// Gives a report to the directory that it names. It may be repeated, and come late. Answers the totals of that directory.
+/// Delivers a totals report to the directory that the report names. The operation may safely be repeated or
+/// arrive late. The reply is that directory's totals.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TellTotals {
     #[prost(message, optional, tag = "1")]
     pub report: ::core::option::Option<TotalsReport>,
 }
-/// This version of the inode's totals has reached the root. If there is no later one, the inode is not untold any more.
+/// Records that this version of the inode's totals has reached the root. If there is no later version, the
+/// inode is no longer unpropagated.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Told {
     #[prost(fixed64, tag = "1")]
@@ -4448,53 +4618,59 @@ pub struct Told {
     #[prost(fixed64, tag = "2")]
     pub version: u64,
 }
-/// A quota without limits removes that of its directory.
+/// Sets a directory's quota. A quota without limits removes the directory's quota.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetQuota {
     #[prost(message, optional, tag = "1")]
     pub quota: ::core::option::Option<Quota>,
-    /// Level 4. Otherwise `history_bytes` and `parity_min` stay as they are, since earlier clients do not know them.
+    /// Level 4: also set `history_bytes` and `parity_min`. Without this flag they are left unchanged, because
+    /// earlier clients do not know these fields.
     #[prost(bool, tag = "430")]
     pub sets_all: bool,
 }
-/// Adds an area to the list of an inode. Of a directory, it also does so for a page of the files that its entries own.
+/// Adds an area to an inode's list of areas. For a directory, also adds it to one page of the files that the
+/// directory's entries own.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MarkArea {
     #[prost(fixed64, tag = "1")]
     pub inode: u64,
     #[prost(uint64, tag = "2")]
     pub area: u64,
-    /// Takes it off the lists instead. Then a directory comes last: its last cursor is `eggs_proto::limits::MARK_ITSELF`.
+    /// Remove the area from the lists instead. The directory itself is then handled last, with the cursor
+    /// `eggs_proto::limits::MARK_ITSELF`.
     #[prost(bool, tag = "3")]
     pub clears: bool,
-    /// From the reply before.
+    /// The cursor of the previous reply.
     #[prost(bytes = "bytes", tag = "4")]
     pub cursor: ::prost::bytes::Bytes,
-    /// From level 4 on: the tree is marked, and this step also looks for what reaches out of it.
+    /// Since level 4: the tree is already marked, and this step also searches for references that lead out of
+    /// the tree.
     #[prost(bool, tag = "430")]
     pub checks: bool,
-    /// With `checks`: it also reports borrowers whose contents are open already.
+    /// Together with `checks`, also report borrowers whose contents are already accessible in the area.
     #[prost(bool, tag = "470")]
     pub checks_all: bool,
-    /// With `checks`: the areas of inodes that the same page has reported as `departed`.
+    /// Together with `checks`, the areas of the inodes that the same page reported as `departed`.
     #[prost(message, repeated, tag = "471")]
     pub found: ::prost::alloc::vec::Vec<InodeAreas>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MarkAreaReply {
-    /// How many lists have changed.
+    /// Number of inodes whose area lists changed.
     #[prost(uint32, tag = "1")]
     pub changed: u32,
-    /// What the page leads to, and this step has left: directories, anchors, and files of other shards.
+    /// Inodes that the page refers to and that this step did not handle: directories, anchors, and files on
+    /// other shards.
     #[prost(fixed64, repeated, tag = "2")]
     pub below: ::prost::alloc::vec::Vec<u64>,
-    /// Empty: that was the last page.
+    /// Cursor for the next page. Empty on the last page.
     #[prost(bytes = "bytes", tag = "3")]
     pub cursor: ::prost::bytes::Bytes,
-    /// With `checks`: inodes of other shards that left the directory before it was marked, and are not known to be in the area.
+    /// Inodes on other shards that left the directory before it was marked, and are not known to be in the area.
+    /// Only set with `checks`.
     #[prost(fixed64, repeated, tag = "430")]
     pub departed: ::prost::alloc::vec::Vec<u64>,
-    /// With `checks`: files whose lenders this shard has not found in the area.
+    /// Files whose lenders this shard did not find in the area. Only set with `checks`.
     #[prost(message, repeated, tag = "470")]
     pub borrowers: ::prost::alloc::vec::Vec<Borrower>,
 }
@@ -4506,102 +4682,112 @@ pub struct InodeAreas {
     #[prost(uint64, repeated, tag = "2")]
     pub areas: ::prost::alloc::vec::Vec<u64>,
 }
-/// A file with pieces that another file lends it.
+/// A file with pieces that it borrows from another file.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Borrower {
     #[prost(fixed64, tag = "1")]
     pub file: u64,
-    /// Where it is. 0 and empty if the shard does not know.
+    /// The file's directory and name. 0 and empty if the shard does not know them.
     #[prost(fixed64, tag = "2")]
     pub directory: u64,
     #[prost(bytes = "bytes", tag = "3")]
     pub name: ::prost::bytes::Bytes,
 }
-/// Of the janitor, for both directories of a handover. From level 4 on.
+/// Sent by the janitor for both directories of a handover. Requires level 4.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetSuccessor {
     #[prost(fixed64, tag = "1")]
     pub directory: u64,
-    /// The directory that has its settings now; 0: it has them itself.
+    /// The directory that now has this directory's settings, or 0 if the directory has them itself.
     #[prost(fixed64, tag = "2")]
     pub successor: u64,
-    /// The retention that it had before its last changes holds at least until then.
+    /// The retention that the directory had before its last changes stays in force at least until this instant.
     #[prost(fixed64, tag = "3")]
     pub former_retention_until: u64,
 }
-/// An entry that owns a regular file or a delete marker. An operation is refused with Changed if it is not such an entry any more.
+/// An entry that owns a regular file or a delete marker. An operation is rejected with `Changed` if the entry
+/// no longer does.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VersionEntry {
     #[prost(bytes = "bytes", tag = "1")]
     pub name: ::prost::bytes::Bytes,
-    /// 0: the living entry.
+    /// When the entry died, or 0 for the living entry.
     #[prost(fixed64, tag = "2")]
     pub died_at: u64,
     #[prost(fixed64, tag = "3")]
     pub target: u64,
 }
-/// Adds a delete marker to the dead map. A writer sends it in one Write with the Unlinks of the key's names. It is refused with Exists if
-/// the name is taken, or if a file has the other name of its key (`eggs_proto::names::other_of_key`). Answers link.
+/// Adds a delete marker to the dead map. A writer sends it in the same `Write` as the `Unlink` operations for
+/// the key's names. Rejected with `Exists` if the name is taken, or if a file has the key's other name
+/// (`eggs_proto::names::other_of_key`). The reply is `link`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AddMarker {
     #[prost(fixed64, tag = "1")]
     pub directory: u64,
     #[prost(bytes = "bytes", tag = "2")]
     pub name: ::prost::bytes::Bytes,
-    /// The owner of its file.
+    /// The owner of the marker's file.
     #[prost(message, optional, tag = "3")]
     pub attributes: ::core::option::Option<NewAttributes>,
 }
-/// Ends a version, and leaves the past as it is. A living entry is unlinked. The directory may be removed, unless `revive_as` is set.
-/// The writer has listed the key's versions. Unless a file still has one of the key's names afterwards, the shard checks what it has seen:
-/// these names have no later death, and `newest` is not dropped. Otherwise the answer is Changed. Answers done.
+/// Deletes an S3 version without changing history. A living entry is unlinked. The directory may have been
+/// removed, unless `revive_as` is set. The reply is `done`.
+///
+/// The writer lists the key's versions first. Unless a file still has one of the key's names afterwards, the
+/// shard verifies that the listing is still valid: the names have no later death, and `newest` has not been
+/// dropped. Otherwise the reply is `Changed`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DropVersion {
     #[prost(fixed64, tag = "1")]
     pub directory: u64,
-    /// Unset: only `newest` comes back, because the implied delete marker above it is deleted.
+    /// The version to delete. If unset, the operation only restores `newest`, because the implied delete marker
+    /// above it is being deleted.
     #[prost(message, optional, tag = "2")]
     pub dropped: ::core::option::Option<VersionEntry>,
-    /// The newest version that is left, which is dead. Unset if this directory has no other version of the key.
+    /// The newest remaining version, which is a dead entry. Unset if this directory has no other version of the
+    /// key.
     #[prost(message, optional, tag = "3")]
     pub newest: ::core::option::Option<VersionEntry>,
-    /// The latest death that the writer has seen of the key's first name, of whatever entry. 0: it has seen no death.
+    /// The latest death of any entry that the writer has seen under the key's first name, or 0 if it has seen
+    /// none.
     #[prost(fixed64, tag = "4")]
     pub seen_until: u64,
-    /// The same of the second name, which is read with another request.
+    /// Like `seen_until`, but for the key's second name, which is read with a separate request.
     #[prost(fixed64, tag = "6")]
     pub second_seen_until: u64,
-    /// Not empty: `newest` is undeleted under this name of its key, in the same step.
+    /// If not empty, `newest` is undeleted under this name of its key, in the same step.
     #[prost(bytes = "bytes", tag = "5")]
     pub revive_as: ::prost::bytes::Bytes,
-    /// Level 5: only this part of `dropped` is meant. A living entry is unlinked only if the part still lasts.
+    /// Level 5: selects one part of `dropped`. A living entry is unlinked only if that part has not ended yet.
     #[prost(message, optional, tag = "624")]
     pub part: ::core::option::Option<Interval>,
 }
-/// Changes the object lock of a version, also in a removed directory. The leader first asks the registry (AllowLock). Answers done.
+/// Changes the object lock of a version, even in a removed directory. The leader first asks the registry
+/// (`AllowLock`). The reply is `done`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LockVersion {
     #[prost(fixed64, tag = "1")]
     pub directory: u64,
     #[prost(message, optional, tag = "2")]
     pub entry: ::core::option::Option<VersionEntry>,
-    /// 0: it stays as it is. An earlier date than that of a lock that still holds is refused.
+    /// The new end of the lock, or 0 to leave it unchanged. A date earlier than the end of a lock that is still
+    /// in force is rejected.
     #[prost(fixed64, tag = "3")]
     pub until: u64,
     #[prost(bool, optional, tag = "4")]
     pub legal_hold: ::core::option::Option<bool>,
 }
-/// Where new directories go that are made in a directory, as its shard says.
+/// Where a directory's shard places new subdirectories of that directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum Placing {
-    /// It says nothing: ask the coordinator.
+    /// The shard gives no placement, so ask the coordinator.
     Unknown = 0,
-    /// They stay on this shard, so it can make them alone.
+    /// New subdirectories stay on this shard, so the shard can create them without the coordinator.
     Stays = 1,
-    /// This shard has enough.
+    /// This shard holds enough, so new subdirectories go to another shard.
     Leaves = 2,
-    /// Each goes to the next shard in turn.
+    /// New subdirectories are distributed over the shards round-robin.
     Spreads = 3,
 }
 impl Placing {
@@ -4628,15 +4814,16 @@ impl Placing {
         }
     }
 }
-/// What the borrower's shard knows of a loan. It only moves down this list.
+/// The state of a loan according to the borrower's shard. The state only advances in the order listed here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum LoanState {
-    /// The borrower is in writing, or not made yet. The loan need not exist, and must not be returned.
+    /// The borrower is still being written, or has not been created yet. The loan need not exist, and must not
+    /// be returned.
     Pending = 0,
-    /// The borrower is published, with or without a name, and needs it.
+    /// The borrower is published, with or without a name, and needs the loan.
     Needed = 1,
-    /// The borrower will never need it.
+    /// The borrower will never need the loan.
     Over = 2,
 }
 impl LoanState {
@@ -4691,15 +4878,17 @@ impl LockKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum LockAction {
-    /// Takes the range, in place of what the lease holds within it. It is queued only while holders that linger are asked for it.
+    /// Locks the range, replacing any locks that the lease holds within it. The request is queued only while
+    /// lingering holders are asked to release the range.
     Try = 0,
-    /// The same, but it is queued until the range is free.
+    /// Like `TRY`, but the request stays queued until the range is free.
     Wait = 1,
-    /// Takes the requests for exactly this range out of the queue.
+    /// Removes the requests for exactly this range from the queue.
     Cancel = 2,
-    /// Gives back what the lease holds within the range.
+    /// Releases the locks that the lease holds within the range.
     Unlock = 3,
-    /// A holder that lingers does use this range in this way. Queued tries that conflict with it are refused.
+    /// A lingering holder confirms that it is still using this range in this mode. Conflicting queued `TRY`
+    /// requests are rejected.
     Keep = 4,
 }
 impl LockAction {
@@ -4728,13 +4917,14 @@ impl LockAction {
         }
     }
 }
-/// How a link treats a name that exists.
+/// What a link operation does if the name already exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum Replace {
-    /// Refuse with Exists.
+    /// Reject the operation with `Exists`.
     Refuse = 0,
-    /// A file or symlink moves to the dead map; a directory is refused.
+    /// An existing file or symlink moves to the dead map. If the name refers to a directory, the operation is
+    /// rejected.
     File = 1,
 }
 impl Replace {
@@ -5129,7 +5319,7 @@ pub mod shard_calls_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Short requests of ShardService.Call, over one stream: walks, stats and writes.
+    /// Carries short `ShardService.Call` requests (walks, stats and writes) over one stream.
     #[derive(Debug, Clone)]
     pub struct ShardCallsClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -5258,7 +5448,7 @@ pub mod shard_calls_server {
             request: tonic::Request<tonic::Streaming<super::Envelope>>,
         ) -> std::result::Result<tonic::Response<Self::OpenStream>, tonic::Status>;
     }
-    /// Short requests of ShardService.Call, over one stream: walks, stats and writes.
+    /// Carries short `ShardService.Call` requests (walks, stats and writes) over one stream.
     #[derive(Debug)]
     pub struct ShardCallsServer<T> {
         inner: Arc<T>,
@@ -5431,7 +5621,7 @@ pub mod step_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// For the coordinator, whose transactions have many short requests for one host at the same time.
+    /// Used by the coordinator, whose transactions send many short requests to one host concurrently.
     #[derive(Debug, Clone)]
     pub struct StepServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -5512,7 +5702,8 @@ pub mod step_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Each request is answered as by ShardService.Call, as soon as it is done: a shard without a quorum delays no other.
+        /// Handles each request like `ShardService.Call` and replies as soon as it finishes, so a shard without a
+        /// quorum does not delay other shards.
         pub async fn call(
             &mut self,
             request: impl tonic::IntoRequest<super::Steps>,
@@ -5556,13 +5747,14 @@ pub mod step_service_server {
             >
             + std::marker::Send
             + 'static;
-        /// Each request is answered as by ShardService.Call, as soon as it is done: a shard without a quorum delays no other.
+        /// Handles each request like `ShardService.Call` and replies as soon as it finishes, so a shard without a
+        /// quorum does not delay other shards.
         async fn call(
             &self,
             request: tonic::Request<super::Steps>,
         ) -> std::result::Result<tonic::Response<Self::CallStream>, tonic::Status>;
     }
-    /// For the coordinator, whose transactions have many short requests for one host at the same time.
+    /// Used by the coordinator, whose transactions send many short requests to one host concurrently.
     #[derive(Debug)]
     pub struct StepServiceServer<T> {
         inner: Arc<T>,
@@ -5848,8 +6040,8 @@ pub struct Move {
     pub new_name: ::prost::bytes::Bytes,
     #[prost(enumeration = "Replace", tag = "6")]
     pub replace: i32,
-    /// Not 0, from level 3 on: the empty directory that has the new name, and that the moved directory replaces. Then both names may be in
-    /// one directory. The answer is Changed or NotFound if it has lost the name.
+    /// Not 0, from level 3 on: the empty directory that has the new name, and that the moved directory replaces.
+    /// Then both names may be in one directory. The answer is Changed or NotFound if it has lost the name.
     #[prost(fixed64, tag = "140")]
     pub replaced_directory: u64,
 }
@@ -5863,8 +6055,8 @@ pub struct MoveReply {
 pub struct MkdirPath {
     #[prost(fixed64, tag = "1")]
     pub parent: u64,
-    /// The first one's in `parent`, every other one's in the one before; 1 to `MKDIR_NAMES_MAX` of them, together no longer
-    /// than a path.
+    /// The first one's in `parent`, every other one's in the one before; 1 to `MKDIR_NAMES_MAX` of them,
+    /// together no longer than a path.
     #[prost(bytes = "bytes", repeated, tag = "2")]
     pub names: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
     /// Of all but the last.
@@ -5940,8 +6132,8 @@ pub struct ListTransactionsReply {
     #[prost(message, repeated, tag = "1")]
     pub transactions: ::prost::alloc::vec::Vec<TransactionInfo>,
 }
-/// The target of a dead entry that owns it comes back to life: a directory, empty but for its dead entries, or a file or
-/// symlink under another directory than the one it died in.
+/// The target of a dead entry that owns it comes back to life: a directory, empty but for its dead entries, or
+/// a file or symlink under another directory than the one it died in.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UndeleteInode {
     /// Where it died, which death, and what died.
@@ -5964,8 +6156,8 @@ pub struct UndeleteInodeReply {
     #[prost(fixed64, tag = "1")]
     pub created_at: u64,
 }
-/// A dead entry goes for good, and with it the inode it owns: a removed directory without any entry, or a file of another
-/// shard than the directory's.
+/// A dead entry goes for good, and with it the inode it owns: a removed directory without any entry, or a file
+/// of another shard than the directory's.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PurgeInode {
     #[prost(fixed64, tag = "1")]
@@ -6312,50 +6504,52 @@ pub mod crossdir_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-/// What the registry has seen. `eggs_proto::doubt` has the rules.
+/// Conditions that the registry has observed and that suspend destructive work. The rules are in
+/// `eggs_proto::doubt`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Doubts {
-    /// Most hosts' clocks have leapt this far, and the cluster has not followed. Rounded to minutes, as the next two.
+    /// Size of a clock jump on most hosts that the cluster has not followed. Rounded to minutes, like
+    /// `lead_seconds` and `gap_seconds`.
     #[prost(sint64, tag = "1")]
     pub leap_seconds: i64,
-    /// The cluster's time is this far ahead of the clocks, and stands still.
+    /// How far the cluster's time is ahead of the hosts' clocks. The cluster's time does not advance meanwhile.
     #[prost(uint64, tag = "2")]
     pub lead_seconds: u64,
-    /// The cluster has just started after so long a time, by clocks that may still be corrected.
+    /// How long the cluster was off before it just started, according to clocks that may still be corrected.
     #[prost(uint64, tag = "3")]
     pub gap_seconds: u64,
-    /// No store of the registry is in a directory that the cluster has used before.
+    /// No registry store runs in a data directory that the cluster has used before, so this cluster is a copy.
     #[prost(bool, tag = "4")]
     pub is_copy: bool,
     /// No store of the registry has reported to this leader yet.
     #[prost(bool, tag = "5")]
     pub is_unknown: bool,
 }
-/// A store's clock, in its heartbeat.
+/// The state of a store's clock, sent in the store's heartbeat.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ClockReport {
-    /// The host's clock.
+    /// The host's wall clock.
     #[prost(fixed64, tag = "1")]
     pub wall: u64,
-    /// How far that is ahead of the date that the store believes.
+    /// How far `wall` is ahead of the date that the store trusts.
     #[prost(sint64, tag = "2")]
     pub leap_ns: i64,
-    /// The part of that date which deadlines do not count yet.
+    /// The part of the trusted date that does not count towards deadlines yet.
     #[prost(uint64, tag = "3")]
     pub gap_ns: u64,
-    /// No group of the store has a later entry.
+    /// Upper bound on the times of the log entries in all groups of the store.
     #[prost(fixed64, tag = "4")]
     pub logged: u64,
-    /// The kernel says that a time service keeps `wall` right.
+    /// The kernel reports that a time service keeps `wall` synchronized.
     #[prost(bool, tag = "5")]
     pub is_synchronized: bool,
 }
-/// The registry's clock, in the answer.
+/// The state of the registry's clock, sent in the reply to a heartbeat.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ClusterClock {
     #[prost(fixed64, tag = "1")]
     pub date: u64,
-    /// These as in ClockReport.
+    /// `gap_ns` and `logged` have the same meaning as in `ClockReport`.
     #[prost(uint64, tag = "2")]
     pub gap_ns: u64,
     #[prost(fixed64, tag = "3")]
@@ -6363,26 +6557,27 @@ pub struct ClusterClock {
     #[prost(message, optional, tag = "4")]
     pub calendar: ::core::option::Option<Calendar>,
 }
-/// How the cluster's instants relate to dates. Without corrections they are the same.
+/// Maps the cluster's instants to calendar dates. Without corrections, instants and dates are equal.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Calendar {
-    /// When the hosts' clocks were last declared right.
+    /// When the hosts' clocks were last confirmed to be correct.
     #[prost(message, optional, tag = "1")]
     pub confirmed: ::core::option::Option<DatedInstant>,
-    /// The confirmations at which the cluster's time was ahead, the oldest first.
+    /// The confirmations at which the cluster's time was ahead of the clocks, oldest first.
     #[prost(message, repeated, tag = "2")]
     pub corrections: ::prost::alloc::vec::Vec<DatedInstant>,
-    /// The dates may be this far ahead, because the cluster has followed a rest or a leap that nothing has confirmed. Locks wait for it.
+    /// How far the dates may be ahead, because the cluster has accepted an unconfirmed downtime or clock jump.
+    /// Locks expire later by this amount.
     #[prost(uint64, tag = "3")]
     pub unconfirmed_ns: u64,
 }
-/// The cluster goes by clocks that no admin has confirmed.
+/// Makes the cluster follow clocks that no admin has confirmed.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FollowClock {
-    /// What they show after a leap. 0: there was none.
+    /// The date that the clocks show after a jump, or 0 if there was no jump.
     #[prost(fixed64, tag = "1")]
     pub date: u64,
-    /// For the Calendar.
+    /// The unconfirmed time to record in the `Calendar`.
     #[prost(uint64, tag = "2")]
     pub unconfirmed_ns: u64,
 }
@@ -6393,12 +6588,12 @@ pub struct DatedInstant {
     #[prost(fixed64, tag = "2")]
     pub date: u64,
 }
-/// The file `clock` of a store.
+/// Contents of a store's `clock` file.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ClockNote {
     #[prost(fixed64, tag = "1")]
     pub date: u64,
-    /// As in ClockReport.
+    /// See `ClockReport.gap_ns`.
     #[prost(uint64, tag = "2")]
     pub gap_ns: u64,
     #[prost(message, optional, tag = "3")]
@@ -6409,7 +6604,8 @@ pub struct Birthmarks {
     #[prost(fixed64, repeated, tag = "1")]
     pub marks: ::prost::alloc::vec::Vec<u64>,
 }
-/// The time of one leader of the registry. Two images of a cluster share only the reigns before the image was made.
+/// A leader epoch: the period during which one leader led the registry. Two copies of a cluster share only the
+/// epochs from before the copy was made.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Reign {
     #[prost(fixed64, tag = "1")]
@@ -6417,42 +6613,45 @@ pub struct Reign {
     #[prost(fixed64, tag = "2")]
     pub noted_at: u64,
 }
-/// Counts. A heartbeat has those since its daemon started, and a sample those of its step.
+/// Traffic counters. In a heartbeat they count from the start of the daemon, and in a sample they cover the
+/// sample's step.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Traffic {
-    /// Of blocks on disks, with parity.
+    /// Bytes of blocks read from and written to disks, including parity.
     #[prost(uint64, tag = "1")]
     pub read_bytes: u64,
     #[prost(uint64, tag = "2")]
     pub written_bytes: u64,
-    /// The same for buckets.
+    /// Bytes of blocks read from and written to cloud buckets.
     #[prost(uint64, tag = "3")]
     pub cloud_read_bytes: u64,
     #[prost(uint64, tag = "4")]
     pub cloud_written_bytes: u64,
-    /// The number of requests in each bucket of latency (`eggs_proto::traffic`): to shards and coordinator, and for blocks.
+    /// Latency histograms (see `eggs_proto::traffic`): one for requests to the shards and the coordinator, and
+    /// one for block requests.
     #[prost(uint64, repeated, tag = "5")]
     pub metadata_latencies: ::prost::alloc::vec::Vec<u64>,
     #[prost(uint64, repeated, tag = "6")]
     pub block_latencies: ::prost::alloc::vec::Vec<u64>,
-    /// As clients report them.
+    /// Cache statistics, as reported by clients.
     #[prost(message, optional, tag = "7")]
     pub cache: ::core::option::Option<CacheTraffic>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CacheTraffic {
-    /// Reads that the cache of the client's host had, and those that were fetched for it.
+    /// Reads that were served from the cache on the client's host, and reads whose data had to be fetched into
+    /// that cache.
     #[prost(uint64, tag = "1")]
     pub hits: u64,
     #[prost(uint64, tag = "2")]
     pub misses: u64,
     #[prost(uint64, tag = "3")]
     pub hit_bytes: u64,
-    /// Read from the caches of other hosts.
+    /// Bytes read from the caches of other hosts.
     #[prost(uint64, tag = "4")]
     pub peer_bytes: u64,
 }
-/// The sums over all disks, and over all buckets.
+/// Space usage, summed over all disks and over all buckets.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Usage {
     #[prost(uint64, tag = "1")]
@@ -6464,63 +6663,64 @@ pub struct Usage {
     #[prost(uint64, tag = "4")]
     pub cloud_bytes: u64,
 }
-/// One step of time.
+/// Traffic and space usage during one time step.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Sample {
     #[prost(fixed64, tag = "1")]
     pub start: u64,
-    /// How much of the step a leader of the registry has watched.
+    /// How much of the step was observed by a registry leader.
     #[prost(uint64, tag = "2")]
     pub covered_us: u64,
     #[prost(message, optional, tag = "3")]
     pub traffic: ::core::option::Option<Traffic>,
-    /// The last one that was seen in the step.
+    /// The last space usage observed during the step.
     #[prost(message, optional, tag = "4")]
     pub usage: ::core::option::Option<Usage>,
 }
-/// Answers samples.
+/// Reads the traffic and usage history. The reply is `samples`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReadSamples {
-    /// Otherwise the last hour.
+    /// Selects the last month instead of the last hour.
     #[prost(bool, tag = "1")]
     pub month: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Samples {
-    /// The range has `steps` steps from `start` on.
+    /// Start of the time range, which is `steps` steps long.
     #[prost(fixed64, tag = "1")]
     pub start: u64,
     #[prost(uint32, tag = "2")]
     pub step_seconds: u32,
     #[prost(uint32, tag = "3")]
     pub steps: u32,
-    /// The oldest first. A step without a sample is a gap.
+    /// The samples, oldest first. A step without a sample is a gap in the history.
     #[prost(message, repeated, tag = "4")]
     pub samples: ::prost::alloc::vec::Vec<Sample>,
-    /// Of the month. Absent: the history is too short.
+    /// Capacity forecast, only for the month range. Absent if the history is too short.
     #[prost(message, optional, tag = "5")]
     pub forecast: ::core::option::Option<Forecast>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Forecast {
-    /// 0: the disks do not fill, or too slowly to matter.
+    /// Growth of the used space. 0 if the disks are not filling up, or too slowly to matter.
     #[prost(uint64, tag = "1")]
     pub bytes_per_day: u64,
     #[prost(uint64, tag = "2")]
     pub full_in_seconds: u64,
-    /// The length of the history that it goes by.
+    /// Length of the history that the forecast is based on.
     #[prost(uint64, tag = "3")]
     pub based_on_seconds: u64,
 }
-/// Something that happened to the cluster. The event with which a problem began also stands for the problem while it lasts.
+/// An event in the cluster. The event that started a problem also represents that problem while it lasts.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ClusterEvent {
-    /// Counts up from 1. 0 in a problem.
+    /// Sequence number, starting at 1. 0 if this event represents a current problem.
     #[prost(uint64, tag = "1")]
     pub id: u64,
     #[prost(fixed64, tag = "2")]
     pub at: u64,
-    /// Kind, host and disk identify a problem. The kinds are those of findings, and a few more.
+    /// `kind`, `host` and `disk` together identify a problem. The kinds are the kinds of findings, plus a few
+    /// more.
     #[prost(string, tag = "3")]
     pub kind: ::prost::alloc::string::String,
     #[prost(string, tag = "4")]
@@ -6529,61 +6729,64 @@ pub struct ClusterEvent {
     pub disk: u64,
     #[prost(enumeration = "Severity", tag = "6")]
     pub severity: i32,
-    /// The problem is over.
+    /// This event marks the end of the problem.
     #[prost(bool, tag = "7")]
     pub ended: bool,
-    /// One line for people. Empty: another event says it all, so this one is not listed.
+    /// A human-readable line. Empty if another event already covers this event, which is then not listed.
     #[prost(string, tag = "8")]
     pub text: ::prost::alloc::string::String,
 }
-/// Answers events, the newest first.
+/// Lists events, newest first. The reply is `events`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListEvents {
-    /// Only lower ids. 0: from the newest on.
+    /// Return only events with ids below this value. 0 starts at the newest event.
     #[prost(uint64, tag = "1")]
     pub before: u64,
     #[prost(uint32, tag = "2")]
     pub limit: u32,
 }
-/// Answers events: the beginnings of the present problems, the oldest first.
+/// Lists the events that started the current problems, oldest first. The reply is `events`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListProblems {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ClusterEvents {
     #[prost(message, repeated, tag = "1")]
     pub events: ::prost::alloc::vec::Vec<ClusterEvent>,
-    /// `before` of the next page; 0 on the last page.
+    /// The `before` value for the next page, or 0 on the last page.
     #[prost(uint64, tag = "2")]
     pub next: u64,
 }
-/// A change that a person has made.
+/// An audit log entry, which records a change made by a person.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AuditEntry {
     #[prost(uint64, tag = "1")]
     pub id: u64,
     #[prost(fixed64, tag = "2")]
     pub at: u64,
-    /// As the port knows the sender.
+    /// The sender's user name, as identified by the port that received the request.
     #[prost(string, tag = "3")]
     pub user: ::prost::alloc::string::String,
-    /// The IP address of the sender. Empty if another replica has passed the request on.
+    /// The IP address of the sender. Empty if another replica forwarded the request.
     #[prost(string, tag = "4")]
     pub address: ::prost::alloc::string::String,
     #[prost(string, tag = "5")]
     pub operation: ::prost::alloc::string::String,
     #[prost(string, tag = "6")]
     pub object: ::prost::alloc::string::String,
-    /// It comes from a NoteChange, so operation and object are the sender's words.
+    /// The entry comes from a `NoteChange`, so `operation` and `object` were supplied by the sender.
     #[prost(bool, tag = "7")]
     pub reported: bool,
-    /// Level 4: the user is no admin of the cluster. Such entries have a list of their own, so that they push no others out.
+    /// Level 4: the user is not a cluster admin. Entries of non-admins are kept in a separate list, so that they
+    /// cannot push out other entries.
     #[prost(bool, tag = "480")]
     pub is_by_grant: bool,
-    /// Level 4: how many names a purge has removed at or below the path in `object`. Such entries may be merged.
+    /// Level 4: the number of names that a purge removed at or below the path in `object`. Purge entries may be
+    /// merged.
     #[prost(uint64, tag = "481")]
     pub purged: u64,
 }
-/// Answers audit_entries, the newest first. The fields are those of ListEvents.
+/// Lists the audit log, newest first. The fields are the same as in `ListEvents`. The reply is
+/// `audit_entries`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListAudit {
     #[prost(uint64, tag = "1")]
@@ -6598,32 +6801,35 @@ pub struct AuditEntries {
     #[prost(uint64, tag = "2")]
     pub next: u64,
 }
-/// Adds a change that the caller has made elsewhere, as on a shard, to the audit log. Answers registered.
+/// Adds a change that the caller has made elsewhere, for example on a shard, to the audit log. The reply is
+/// `registered`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NoteChange {
-    /// Lower-case letters and `_`.
+    /// Name of the operation, in lower-case letters and `_`.
     #[prost(string, tag = "1")]
     pub operation: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub object: ::prost::alloc::string::String,
-    /// Level 4: a shard or the coordinator has done this for that user. Only daemons may say so, and the next fields count only then.
+    /// Level 4: the user on whose behalf a shard or the coordinator made the change. Only daemons may set this
+    /// field, and the following fields are ignored without it.
     #[prost(string, tag = "430")]
     pub user: ::prost::alloc::string::String,
-    /// The registry puts the path of this name, or of the directory itself, before `object`. 0: there is no path.
+    /// The registry prefixes `object` with the path of `name` in this directory, or with the path of the
+    /// directory itself. 0 means no path.
     #[prost(fixed64, tag = "431")]
     pub directory: u64,
     #[prost(bytes = "bytes", tag = "432")]
     pub name: ::prost::bytes::Bytes,
-    /// As in AuditEntry.
+    /// `is_by_grant` and `purged` have the same meaning as in `AuditEntry`.
     #[prost(bool, tag = "433")]
     pub is_by_grant: bool,
     #[prost(uint64, tag = "480")]
     pub purged: u64,
 }
-/// The command by which the leader stores what it has seen.
+/// The command with which the registry's leader stores its observations.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RecordHistory {
-    /// It is added to the stored sample with the same start.
+    /// Added to the stored sample that has the same start time.
     #[prost(message, optional, tag = "1")]
     pub sample: ::core::option::Option<Sample>,
     /// Problems that have begun or ended.
@@ -6681,7 +6887,7 @@ pub mod registry_request {
         ReportBlocks(super::ReportBlocks),
         #[prost(message, tag = "5")]
         SetFlags(super::SetFlags),
-        /// Registrations are heartbeats too; they need the cluster secret.
+        /// Registrations also serve as heartbeats. They require the cluster secret.
         #[prost(message, tag = "6")]
         RegisterStore(super::RegisterStore),
         #[prost(message, tag = "8")]
@@ -6690,7 +6896,7 @@ pub mod registry_request {
         SetReplicas(super::SetReplicas),
         #[prost(message, tag = "10")]
         DrainHost(super::DrainHost),
-        /// Of the janitor; it needs the cluster secret.
+        /// Sent by the janitor. Requires the cluster secret.
         #[prost(message, tag = "11")]
         RegisterJanitor(super::RegisterJanitor),
         #[prost(message, tag = "12")]
@@ -6714,7 +6920,7 @@ pub mod registry_request {
         RegisterMount(super::RegisterMount),
         #[prost(message, tag = "20")]
         ListMounts(super::ListMounts),
-        /// Who may use a closed cluster, and how hosts and people get in.
+        /// Operations that control who may use a closed cluster, and how hosts and users gain access.
         #[prost(message, tag = "21")]
         GetPass(super::GetPass),
         #[prost(message, tag = "22")]
@@ -6753,7 +6959,7 @@ pub mod registry_request {
         ListAudit(super::ListAudit),
         #[prost(message, tag = "194")]
         NoteChange(super::NoteChange),
-        /// Rights for directories, and access keys of S3.
+        /// Directory permissions (grants) and S3 access keys.
         #[prost(message, tag = "200")]
         SetGrant(super::SetGrant),
         #[prost(message, tag = "201")]
@@ -6770,19 +6976,19 @@ pub mod registry_request {
         ListAccessKeys(super::ListAccessKeys),
         #[prost(message, tag = "207")]
         GetAccessKey(super::GetAccessKey),
-        /// What is set on directories, and its way to those that take their places. From level 4 on.
+        /// Directory settings, and their handover to the directories that replace them. Requires level 4.
         #[prost(message, tag = "235")]
         FindSettings(super::FindSettings),
         #[prost(message, tag = "236")]
         ChangeHandover(super::ChangeHandover),
         #[prost(message, tag = "237")]
         ListHandovers(super::ListHandovers),
-        /// Backups. From level 4 on.
+        /// Backups. Requires level 4.
         #[prost(message, tag = "280")]
         ReadRegistry(super::ReadRegistry),
         #[prost(message, tag = "281")]
         ChangeBackups(super::ChangeBackups),
-        /// These from level 4 on, too.
+        /// `renew_user` and `raise_replicas` require level 4.
         #[prost(message, tag = "300")]
         RenewUser(super::RenewUser),
         #[prost(message, tag = "301")]
@@ -6808,7 +7014,7 @@ pub mod registry_request {
         OpenShareLink(super::OpenShareLink),
         #[prost(message, tag = "520")]
         AllowLock(super::AllowLock),
-        /// From level 5 on.
+        /// Requires level 5.
         #[prost(message, tag = "600")]
         SetLosses(super::SetLosses),
         /// Level 6.
@@ -6909,33 +7115,36 @@ pub struct HelloReply {
     pub created_at: u64,
     #[prost(uint32, tag = "3")]
     pub version: u32,
-    /// The number of replicas that the cluster was created with. The map has the present one.
+    /// The number of replicas that the cluster was created with. The cluster map has the current number.
     #[prost(uint32, tag = "4")]
     pub replicas: u32,
-    /// Of whoever answers: shuckles that have moved find one another again.
+    /// Id of the store that replies. Lets registry replicas find each other again after they have moved.
     #[prost(fixed64, tag = "5")]
     pub store: u64,
-    /// As in ClusterMapReply. It may be older than that of the map.
+    /// See `ClusterMapReply.level`. This value may be staler than the level in the map.
     #[prost(uint32, tag = "6")]
     pub level: u32,
-    /// As in ClusterMapReply.
+    /// See `ClusterMapReply.access`.
     #[prost(message, optional, tag = "7")]
     pub access: ::core::option::Option<Access>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ClusterMap {
-    /// With the cluster secret in the header: add the block services' keys.
+    /// Include the block services' keys. Requires the cluster secret in the header.
     #[prost(bool, tag = "1")]
     pub with_keys: bool,
-    /// Not 0: the version of the map that the asker has. When it still is the map, the answer says no more than that; it
-    /// comes from who leads, without asking the others whether it still does.
+    /// If not 0, the version of the map that the caller has cached. If that version is still current, the reply
+    /// only reports this. The leader sends such a reply without confirming its leadership with the other
+    /// replicas.
     #[prost(fixed64, tag = "2")]
     pub known_version: u64,
-    /// Only what a client needs to reach groups and disks (`eggs_shuckle_core::routes`), with a version of its own. It has no figures, so it
-    /// stays the same while the cluster is busy. Registries of earlier versions send the whole map.
+    /// Return only what a client needs to reach groups and disks (`eggs_shuckle_core::routes`). This reduced map
+    /// has its own version and contains no statistics, so it does not change while the cluster is busy.
+    /// Registries of earlier versions send the whole map.
     #[prost(bool, tag = "3")]
     pub routes_only: bool,
-    /// The asker can complete an answer with `kept` from the map that it has.
+    /// The caller accepts an incremental reply (see `ClusterMapReply.kept`) and can complete it from its cached
+    /// map.
     #[prost(bool, tag = "636")]
     pub takes_changes: bool,
 }
@@ -6945,62 +7154,65 @@ pub struct StoreInfo {
     pub id: u64,
     #[prost(enumeration = "StoreKind", tag = "2")]
     pub kind: i32,
-    /// The machine: it fails as a whole.
+    /// The machine that runs the store. A machine fails as a unit.
     #[prost(string, tag = "3")]
     pub host: ::prost::alloc::string::String,
     #[prost(string, tag = "4")]
     pub address: ::prost::alloc::string::String,
     #[prost(bool, tag = "5")]
     pub alive: bool,
-    /// On the registry's clock; 0: never.
+    /// Time of the last heartbeat on the registry's clock, or 0 if there has been none.
     #[prost(fixed64, tag = "6")]
     pub last_seen: u64,
     #[prost(bool, tag = "7")]
     pub draining: bool,
-    /// Nanoseconds its wall clock is ahead (or behind) of the others', as it says itself.
+    /// How far the store's wall clock is ahead of (or behind) the other stores' clocks, in nanoseconds, as
+    /// reported by the store.
     #[prost(sint64, tag = "8")]
     pub clock_offset: i64,
-    /// Not empty: what is wrong with it, for people.
+    /// Human-readable description of the store's problem. Empty if there is none.
     #[prost(string, tag = "9")]
     pub problem: ::prost::alloc::string::String,
-    /// Groups it is a voter or learner of, and those it leads.
+    /// Number of groups in which the store is a voter or learner, and number of groups that it leads.
     #[prost(uint32, tag = "10")]
     pub replicas: u32,
     #[prost(uint32, tag = "11")]
     pub leaders: u32,
     #[prost(fixed64, tag = "12")]
     pub registered_at: u64,
-    /// Nanoseconds the cluster's time, as it has it, is ahead of its wall clock.
+    /// How far the store's view of the cluster's time is ahead of its wall clock, in nanoseconds.
     #[prost(uint64, tag = "20")]
     pub clock_lead: u64,
-    /// What its replicas can apply (`eggs_proto::limits::LEVEL`). 0 also if the store has not sent it yet.
+    /// The feature level that the store's replicas support (`eggs_proto::limits::LEVEL`). Also 0 if the store
+    /// has not reported its level yet.
     #[prost(uint32, tag = "21")]
     pub level: u32,
-    /// The disk with its data is almost full, so requests that add data to its groups are refused.
+    /// The disk that holds the store's data is almost full, so requests that add data to its groups are
+    /// rejected.
     #[prost(bool, tag = "22")]
     pub full: bool,
-    /// As in RegisterStore.
+    /// See `RegisterStore.birthmark`.
     #[prost(fixed64, tag = "24")]
     pub birthmark: u64,
-    /// As in RegisterStore.
+    /// See `RegisterStore.device`.
     #[prost(fixed64, tag = "281")]
     pub device: u64,
-    /// As in RegisterStore.
+    /// See `RegisterStore.unchecked`.
     #[prost(uint32, tag = "380")]
     pub unchecked: u32,
-    /// As `leap_ns` in ClockReport, rounded to minutes.
+    /// `ClockReport.leap_ns` in seconds, rounded to whole minutes.
     #[prost(sint64, tag = "610")]
     pub clock_leap_seconds: i64,
 }
-/// A replicated group: 0 to 255 the shards, 256 the coordinator, 257 the registry.
+/// A replicated group. Groups 0 to 255 are the shards, 256 is the coordinator, and 257 is the registry.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GroupPlace {
     #[prost(uint32, tag = "1")]
     pub group: u32,
-    /// The store that leads it; 0: none is known.
+    /// The store that leads the group, or 0 if no leader is known.
     #[prost(fixed64, tag = "2")]
     pub leader: u64,
-    /// The registry has heard of its leader lately.
+    /// The registry has recently received a heartbeat from the group's leader.
     #[prost(bool, tag = "3")]
     pub alive: bool,
     #[prost(fixed64, tag = "4")]
@@ -7011,36 +7223,37 @@ pub struct GroupPlace {
     pub applied_index: u64,
     #[prost(uint64, tag = "7")]
     pub log_bytes: u64,
-    /// As its leader last said; `conf_index` is the log index of that membership.
+    /// The membership as last reported by the leader. `conf_index` is the log index of that membership.
     #[prost(fixed64, repeated, tag = "8")]
     pub voters: ::prost::alloc::vec::Vec<u64>,
     #[prost(fixed64, repeated, tag = "9")]
     pub learners: ::prost::alloc::vec::Vec<u64>,
     #[prost(uint64, tag = "10")]
     pub conf_index: u64,
-    /// The voters that it should have. Its leader changes them step by step.
+    /// The voters that the group should have. The leader changes the membership towards them step by step.
     #[prost(fixed64, repeated, tag = "11")]
     pub wanted: ::prost::alloc::vec::Vec<u64>,
-    /// The one of `wanted` that is to lead while it can.
+    /// The member of `wanted` that should lead whenever it can.
     #[prost(fixed64, tag = "12")]
     pub preferred: u64,
-    /// The voters it begins with. A store among them that has no trace of the group founds it.
+    /// The group's initial voters. A store in this list that has no trace of the group creates it.
     #[prost(fixed64, repeated, tag = "13")]
     pub founding: ::prost::alloc::vec::Vec<u64>,
-    /// How far each follower is, as its leader says.
+    /// Replication progress of each follower, as reported by the leader.
     #[prost(message, repeated, tag = "14")]
     pub progress: ::prost::alloc::vec::Vec<ReplicaProgress>,
-    /// What a shard has, as its leader says: `eggs_proto::balance`.
+    /// A measure of how much a shard holds (see `eggs_proto::balance`), as reported by its leader.
     #[prost(uint64, tag = "15")]
     pub weight: u64,
-    /// The requests of users that a shard has had in each of the last two minutes, at least. 0 if they are few.
+    /// Rate of user requests to a shard: the lower of the rates in the last two minutes. 0 if there are few
+    /// requests.
     #[prost(uint64, tag = "380")]
     pub requests_per_second: u64,
-    /// As in LedGroup. 0 if the requests are few.
+    /// See `LedGroup.busiest_directory`. 0 if there are few requests.
     #[prost(fixed64, tag = "381")]
     pub busiest_directory: u64,
 }
-/// Both hosts run, but the first does not reach the second.
+/// A network partition: both hosts are running, but `from` cannot reach `to`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Cut {
     #[prost(string, tag = "1")]
@@ -7054,7 +7267,7 @@ pub struct ReplicaProgress {
     pub store: u64,
     #[prost(uint64, tag = "2")]
     pub matched_index: u64,
-    /// Snapshot on its way: bytes sent of how many; 0 of 0: none.
+    /// Progress of a snapshot transfer: bytes sent and total bytes. Both are 0 if no transfer is in progress.
     #[prost(uint64, tag = "3")]
     pub snapshot_sent: u64,
     #[prost(uint64, tag = "4")]
@@ -7070,8 +7283,8 @@ pub struct BlockServiceInfo {
     pub failure_domain: ::prost::alloc::string::String,
     #[prost(string, tag = "4")]
     pub address: ::prost::alloc::string::String,
-    /// Bit set of eggs_proto::flags: NO_READ 1, NO_WRITE 2, DECOMMISSIONED 4, STALE 8 (not heard of), LOST 16 (its disk is gone),
-    /// BUCKET 32, WRITTEN_OFF 64 (the janitor has set DECOMMISSIONED).
+    /// Bit set of `eggs_proto::flags`: NO_READ 1, NO_WRITE 2, DECOMMISSIONED 4, STALE 8 (no recent heartbeat),
+    /// LOST 16 (its disk is missing), BUCKET 32, WRITTEN_OFF 64 (DECOMMISSIONED was set by the janitor).
     #[prost(uint32, tag = "5")]
     pub flags: u32,
     #[prost(uint64, tag = "6")]
@@ -7086,7 +7299,7 @@ pub struct BlockServiceInfo {
     pub last_seen: u64,
     #[prost(fixed64, tag = "11")]
     pub registered_at: u64,
-    /// As its host names it, for people.
+    /// The disk's path on its host, for display.
     #[prost(string, tag = "12")]
     pub path: ::prost::alloc::string::String,
     /// IO errors and corrupt or missing blocks reported by readers since the registry started.
@@ -7096,26 +7309,27 @@ pub struct BlockServiceInfo {
     pub reported_blocks: u64,
     #[prost(string, tag = "15")]
     pub problem: ::prost::alloc::string::String,
-    /// Takes no writes, as its host says.
+    /// The host reports that the disk does not accept writes.
     #[prost(bool, tag = "17")]
     pub read_only: bool,
     #[prost(uint64, tag = "18")]
     pub dead_bytes: u64,
-    /// Only when asked for with the secret. 32 bytes.
+    /// The block service's key (32 bytes). Only included if requested with the cluster secret.
     #[prost(bytes = "bytes", tag = "16")]
     pub key: ::prost::bytes::Bytes,
-    /// The machine that has the disk, or had it. Empty: it is not known.
+    /// The machine that has or had the disk. Empty if unknown.
     #[prost(string, tag = "30")]
     pub host: ::prost::alloc::string::String,
-    /// Of a disk that is away and was not given up. Absent: no janitor has reported on it.
+    /// Repair outlook for a disk that is offline and has not been written off. Absent if no janitor has reported
+    /// on the disk.
     #[prost(message, optional, tag = "31")]
     pub repair: ::core::option::Option<RepairOutlook>,
-    /// Of a bucket: the other hosts that serve it.
+    /// For a bucket, the other hosts that serve it.
     #[prost(string, repeated, tag = "170")]
     pub also_at: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(enumeration = "ErasedBlocks", tag = "171")]
     pub erased_blocks: i32,
-    /// These as in BlockServiceReport.
+    /// See the fields with the same names in `BlockServiceReport`.
     #[prost(uint64, tag = "280")]
     pub backup_bytes: u64,
     #[prost(fixed64, tag = "281")]
@@ -7126,36 +7340,36 @@ pub struct BlockServiceInfo {
     pub blocks_max: u64,
     #[prost(uint32, tag = "600")]
     pub write_micros: u32,
-    /// Its writes take far longer than is usual in its class.
+    /// Writes to this disk take far longer than is usual in its storage class.
     #[prost(bool, tag = "601")]
     pub is_slow: bool,
-    /// Level 5: the oldest disk of its drive, if that is another one.
+    /// Level 5: the oldest disk on the same drive, unless this disk is the oldest.
     #[prost(fixed64, tag = "602")]
     pub shares_drive_with: u64,
-    /// These two are as in BlockServiceReport.
+    /// `write_error` and `io_errors_overcome` have the same meaning as in `BlockServiceReport`.
     #[prost(string, tag = "701")]
     pub write_error: ::prost::alloc::string::String,
     #[prost(uint64, tag = "702")]
     pub io_errors_overcome: u64,
-    /// Level 6: the scrub of this disk that has not finished.
+    /// Level 6: the unfinished scrub of this disk, if any.
     #[prost(message, optional, tag = "703")]
     pub scrub: ::core::option::Option<DiskScrub>,
     /// Level 6: how many of `reported_blocks` belong to spans that cannot be rebuilt.
     #[prost(uint32, tag = "704")]
     pub lost_blocks: u32,
-    /// Level 6: as in BlockServiceRow.
+    /// Level 6: see `BlockServiceRow.was_closed_before_upgrade`.
     #[prost(bool, tag = "705")]
     pub was_closed_before_upgrade: bool,
-    /// `eggsctl up` serves it.
+    /// The disk is served by `eggsctl up`.
     #[prost(bool, tag = "706")]
     pub is_of_up: bool,
 }
-/// When the janitor gives up a disk that is away, so that its blocks are rebuilt, or why it does not.
+/// When the janitor will write off an offline disk so that its blocks are rebuilt, or why it will not.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RepairOutlook {
     #[prost(fixed64, tag = "1")]
     pub block_service: u64,
-    /// Until the disk has been away for long enough.
+    /// Time remaining until the disk has been offline long enough to be written off.
     #[prost(uint64, tag = "2")]
     pub seconds_left: u64,
     #[prost(enumeration = "RepairHold", tag = "3")]
@@ -7165,10 +7379,10 @@ pub struct RepairOutlook {
 pub struct ClusterMapReply {
     #[prost(message, repeated, tag = "4")]
     pub block_services: ::prost::alloc::vec::Vec<BlockServiceInfo>,
-    /// Transactions in flight, as last heard.
+    /// Number of transactions in flight, as last reported.
     #[prost(uint32, tag = "5")]
     pub crossdir_transactions: u32,
-    /// In the order of the ids.
+    /// Sorted by id.
     #[prost(message, repeated, tag = "6")]
     pub stores: ::prost::alloc::vec::Vec<StoreInfo>,
     #[prost(message, repeated, tag = "7")]
@@ -7176,48 +7390,51 @@ pub struct ClusterMapReply {
     /// How many replicas every group should have: 1, 3 or 5.
     #[prost(uint32, tag = "8")]
     pub replicas: u32,
-    /// The registry's clock: what every `last_seen` is to be compared with.
+    /// The current time on the registry's clock. Compare every `last_seen` with this value.
     #[prost(fixed64, tag = "9")]
     pub now: u64,
-    /// Another when anything but times and offsets of clocks is another.
+    /// Version of the map. Changes whenever anything other than timestamps and clock offsets changes.
     #[prost(fixed64, tag = "10")]
     pub version: u64,
-    /// The map is the one the asker knows; nothing else is set but `version` and `now`.
+    /// The caller's cached map is still current. The only other fields that are set are `version` and `now`.
     #[prost(bool, tag = "11")]
     pub unchanged: bool,
-    /// Those of the transactions that take long, the oldest first; not more than a few.
+    /// A few of the long-running transactions, oldest first.
     #[prost(message, repeated, tag = "13")]
     pub slow_transactions: ::prost::alloc::vec::Vec<TransactionInfo>,
-    /// What moves and checks data; absent: none was ever heard of.
+    /// Status of the janitor, which moves and checks data. Absent if no janitor has ever registered.
     #[prost(message, optional, tag = "14")]
     pub janitor: ::core::option::Option<JanitorInfo>,
     #[prost(message, repeated, tag = "15")]
     pub jobs: ::prost::alloc::vec::Vec<Job>,
-    /// The registry began to lead a moment ago and has not heard of everybody: what it says of the others is a guess.
+    /// The registry's leader was just elected and has not received heartbeats from all daemons yet, so the
+    /// status that it reports for them is a guess.
     #[prost(bool, tag = "12")]
     pub listening: bool,
-    /// The level that the cluster has switched to: no store is below it, nor will any be (`eggs_proto::level`).
+    /// The feature level that the cluster has switched to. No current or future store is below this level
+    /// (`eggs_proto::level`).
     #[prost(uint32, tag = "16")]
     pub level: u32,
-    /// These as in RegistryMetaRow.
+    /// See the fields with the same names in `RegistryMetaRow`.
     #[prost(uint64, tag = "17")]
     pub keep_ns: u64,
     #[prost(uint64, tag = "18")]
     pub grace_ns: u64,
     #[prost(bool, tag = "19")]
     pub collection_paused: bool,
-    /// Absent: the registry is of an earlier version, and the cluster is open.
+    /// Absent if the registry runs an earlier version, in which case the cluster is open.
     #[prost(message, optional, tag = "20")]
     pub access: ::core::option::Option<Access>,
     #[prost(message, optional, tag = "21")]
     pub access_counts: ::core::option::Option<AccessCounts>,
-    /// Absent: the cluster is below level 3, and its shards do not count.
+    /// Span counts. Absent if the cluster is below level 3, where shards do not count spans.
     #[prost(message, optional, tag = "50")]
     pub spans: ::core::option::Option<ClusterSpans>,
-    /// Sorted; not more than a few dozen.
+    /// Network partitions between hosts, sorted. At most a few dozen.
     #[prost(message, repeated, tag = "40")]
     pub cuts: ::prost::alloc::vec::Vec<Cut>,
-    /// The registry began to lead a moment ago, and cannot tell yet whether the signs that it sees are of a cut.
+    /// The registry's leader was just elected, and cannot tell yet whether the symptoms that it sees are caused
+    /// by a network partition.
     #[prost(bool, tag = "41")]
     pub suspects_cut: bool,
     /// The exports that have a problem, or that have never been complete. Registries up to 0.3.0 send none.
@@ -7226,49 +7443,54 @@ pub struct ClusterMapReply {
     /// Running mounts whose directories were removed, as `HOST:MOUNTPOINT`.
     #[prost(message, optional, tag = "240")]
     pub lost_mounts: ::core::option::Option<CountedPaths>,
-    /// The janitor lists the handovers only while this is set.
+    /// Some handovers are unfinished. The janitor lists the handovers only while this is set.
     #[prost(bool, tag = "260")]
     pub has_unfinished_handovers: bool,
     /// Unset below level 4, where there are no backups.
     #[prost(message, optional, tag = "280")]
     pub backup_settings: ::core::option::Option<BackupSettings>,
-    /// The cluster has or had a quota, so shards and the coordinator need credit for what grows below one.
+    /// The cluster has or has had a quota, so shards and the coordinator need credit for any growth below a
+    /// quota.
     #[prost(bool, tag = "450")]
     pub has_quotas: bool,
     /// Absent below level 5.
     #[prost(message, optional, tag = "600")]
     pub layouts: ::core::option::Option<Layouts>,
-    /// `collection_paused` is set beside any of these, for earlier janitors.
+    /// Reasons to suspend destructive work. If there are any, `collection_paused` is set too, for the benefit of
+    /// earlier janitors.
     #[prost(message, optional, tag = "610")]
     pub doubts: ::core::option::Option<Doubts>,
     #[prost(message, optional, tag = "611")]
     pub calendar: ::core::option::Option<Calendar>,
-    /// As in RegistryMetaRow.
+    /// See the fields with the same names in `RegistryMetaRow`.
     #[prost(message, repeated, tag = "612")]
     pub reigns: ::prost::alloc::vec::Vec<Reign>,
     #[prost(fixed64, tag = "613")]
     pub went_back_at: u64,
-    /// Level 5: a version has had an object lock or a legal hold, so servers ask before they move a directory (AllowMove).
+    /// Level 5: some version has had an object lock or a legal hold, so servers ask the registry (`AllowMove`)
+    /// before they move a directory.
     #[prost(bool, tag = "620")]
     pub has_object_locks: bool,
-    /// If set, `stores`, `groups` and `block_services` have only the rows that have changed since `known_version`.
+    /// If set, `stores`, `groups` and `block_services` have only the rows that have changed since
+    /// `known_version`.
     #[prost(message, optional, tag = "637")]
     pub kept: ::core::option::Option<KeptRows>,
 }
-/// What the leaders of all shards have counted.
+/// Span counts, summed over the leaders of all shards.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ClusterSpans {
-    /// The sum of what they said last.
+    /// The sum of the counts that the leaders last reported.
     #[prost(message, optional, tag = "1")]
     pub counts: ::core::option::Option<SpanCounts>,
-    /// Shards whose part is missing, or may be out of date.
+    /// Number of shards whose counts are missing or may be out of date.
     #[prost(uint32, tag = "2")]
     pub shards_unknown: u32,
-    /// On the registry's clock: the other shards have counted all spans that were certified until then.
+    /// A time on the registry's clock. All shards except the unknown ones have counted every span that was
+    /// certified up to this time.
     #[prost(fixed64, tag = "3")]
     pub counted_at: u64,
 }
-/// A store's heartbeat: what it is and what it leads.
+/// A store's heartbeat, which describes the store and the groups that it leads.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RegisterStore {
     #[prost(fixed64, tag = "1")]
@@ -7281,46 +7503,47 @@ pub struct RegisterStore {
     pub address: ::prost::alloc::string::String,
     #[prost(sint64, tag = "5")]
     pub clock_offset: i64,
-    /// Not empty: it cannot do its work, and why.
+    /// Why the store cannot do its work. Empty if there is no problem.
     #[prost(string, tag = "6")]
     pub problem: ::prost::alloc::string::String,
-    /// Groups it leads.
+    /// The groups that the store leads.
     #[prost(message, repeated, tag = "7")]
     pub led: ::prost::alloc::vec::Vec<LedGroup>,
-    /// STORE_CROSSDIR, when it leads: transactions in flight.
+    /// Number of transactions in flight. Only set by the leading `STORE_CROSSDIR` store.
     #[prost(uint32, tag = "8")]
     pub transactions: u32,
-    /// Those of them that take long, the oldest first; not more than a few.
+    /// A few of the long-running transactions, oldest first.
     #[prost(message, repeated, tag = "10")]
     pub slow_transactions: ::prost::alloc::vec::Vec<TransactionInfo>,
-    /// Random at each start of the daemon.
+    /// Random id chosen each time the daemon starts.
     #[prost(fixed64, tag = "9")]
     pub boot: u64,
-    /// Nanoseconds the cluster's time, as this store has it, is ahead of its wall clock.
+    /// How far the store's view of the cluster's time is ahead of its wall clock, in nanoseconds.
     #[prost(uint64, tag = "20")]
     pub clock_lead: u64,
-    /// What its replicas can apply (`eggs_proto::limits::LEVEL`).
+    /// The feature level that the store's replicas support (`eggs_proto::limits::LEVEL`).
     #[prost(uint32, tag = "21")]
     pub level: u32,
-    /// The disk with its data is almost full.
+    /// The disk that holds the store's data is almost full.
     #[prost(bool, tag = "22")]
     pub full: bool,
-    /// Programs below this level refuse to open its data directory.
+    /// Programs below this feature level cannot open the store's data directory.
     #[prost(uint32, tag = "23")]
     pub closed_below: u32,
-    /// Tells its data directory from copies of it. 0: not known.
+    /// Fingerprint that distinguishes the store's data directory from copies of it. 0 if unknown.
     #[prost(fixed64, tag = "24")]
     pub birthmark: u64,
-    /// Stores that share a group with it, and from which nothing arrives.
+    /// Stores that share a group with this store, but from which it receives no messages.
     #[prost(fixed64, repeated, tag = "40")]
     pub unheard: ::prost::alloc::vec::Vec<u64>,
-    /// Since `boot`.
+    /// Traffic since the daemon started.
     #[prost(message, optional, tag = "190")]
     pub traffic: ::core::option::Option<Traffic>,
-    /// Of its data directory, as in BlockServiceReport.
+    /// The device that holds the data directory. See `BlockServiceReport.device`.
     #[prost(fixed64, tag = "281")]
     pub device: u64,
-    /// Its replicas that do not serve yet, because they are being checked or rebuilt after a start.
+    /// Number of the store's replicas that are not serving yet, because they are being checked or rebuilt after
+    /// a start.
     #[prost(uint32, tag = "380")]
     pub unchecked: u32,
     #[prost(message, optional, tag = "610")]
@@ -7344,43 +7567,46 @@ pub struct LedGroup {
     pub conf_index: u64,
     #[prost(message, repeated, tag = "8")]
     pub progress: ::prost::alloc::vec::Vec<ReplicaProgress>,
-    /// Of a shard: what it has.
+    /// For a shard, a measure of how much it holds.
     #[prost(uint64, tag = "9")]
     pub weight: u64,
-    /// Of a shard. Absent: it has not counted all of them yet, or is below level 3.
+    /// For a shard, its span counts. Absent if the shard has not counted all spans yet, or is below level 3.
     #[prost(message, optional, tag = "20")]
     pub spans: ::core::option::Option<SpanCounts>,
-    /// The disks that `spans` goes by, and on which the leader places new blocks (`eggs_proto::spread::disks_hash`).
+    /// Hash of the set of disks that `spans` is based on, and on which the leader places new blocks
+    /// (`eggs_proto::spread::disks_hash`).
     #[prost(fixed64, tag = "21")]
     pub disks_hash: u64,
-    /// Of a shard: the requests of users that this store has got since `boot`.
+    /// For a shard, the number of user requests that this store has received since the daemon started.
     #[prost(uint64, tag = "380")]
     pub requests: u64,
-    /// The directory that most of the recent ones were about. 0: none stands out.
+    /// The directory that most recent requests referred to, or 0 if none stands out.
     #[prost(fixed64, tag = "381")]
     pub busiest_directory: u64,
 }
-/// Sets the voters a group is to have. Needs the cluster secret.
+/// Sets the voters that a group should have. Requires the cluster secret.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetReplicas {
     #[prost(uint32, tag = "1")]
     pub group: u32,
     #[prost(fixed64, repeated, tag = "2")]
     pub wanted: ::prost::alloc::vec::Vec<u64>,
-    /// 0: as it is, or chosen.
+    /// The preferred leader. With 0, the current preference is kept or the registry chooses a store.
     #[prost(fixed64, tag = "3")]
     pub preferred: u64,
-    /// Even below the replicas the cluster is to have, or when too few of them are alive.
+    /// Apply the change even if it leaves fewer replicas than the cluster is configured for, or too few of them
+    /// are alive.
     #[prost(bool, tag = "4")]
     pub force: bool,
 }
-/// From now on every group should have this many replicas. Answers registered. Needs the cluster secret.
+/// Raises the number of replicas that every group should have. The reply is `registered`. Requires the cluster
+/// secret.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RaiseReplicas {
     #[prost(uint32, tag = "1")]
     pub replicas: u32,
 }
-/// Moves everything off a host, or (undo) lets it take part again. Needs the cluster secret.
+/// Moves everything off a host or, with `undo`, returns the host to service. Requires the cluster secret.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DrainHost {
     #[prost(string, tag = "1")]
@@ -7396,16 +7622,18 @@ pub struct RegisterBlockServices {
     pub failure_domain: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "3")]
     pub block_services: ::prost::alloc::vec::Vec<BlockServiceReport>,
-    /// Random at each start of the daemon; 0: it does not say, and is believed wherever it is.
+    /// Random id chosen each time the daemon starts. If 0, the daemon does not report an id, and its
+    /// registration is accepted from any address.
     #[prost(fixed64, tag = "4")]
     pub boot: u64,
-    /// As in RegisterStore; 0: it is 0.1.0's, and would answer everybody in a closed cluster, too.
+    /// See `RegisterStore.level`. 0 means that the daemon is version 0.1.0, which would serve any client even in
+    /// a closed cluster.
     #[prost(uint32, tag = "5")]
     pub level: u32,
-    /// The machine, as in RegisterStore. Empty: the daemon is of an earlier version.
+    /// The machine, as in `RegisterStore`. Empty if the daemon runs an earlier version.
     #[prost(string, tag = "30")]
     pub host: ::prost::alloc::string::String,
-    /// Since `boot`.
+    /// Traffic since the daemon started.
     #[prost(message, optional, tag = "190")]
     pub traffic: ::core::option::Option<Traffic>,
 }
@@ -7431,59 +7659,62 @@ pub struct BlockServiceReport {
     pub blocks: u64,
     #[prost(uint64, tag = "10")]
     pub io_errors: u64,
-    /// Not empty: the disk is lost or failing, and why.
+    /// Why the disk is lost or failing. Empty if there is no problem.
     #[prost(string, tag = "11")]
     pub problem: ::prost::alloc::string::String,
     #[prost(bool, tag = "12")]
     pub read_only: bool,
     #[prost(uint64, tag = "13")]
     pub dead_bytes: u64,
-    /// It is there and is not lost, but was not opened yet; until then it is read-only too.
+    /// The disk is present and not lost, but has not been opened yet. Until then it is also reported as
+    /// read-only.
     #[prost(bool, tag = "14")]
     pub opening: bool,
     #[prost(enumeration = "ErasedBlocks", tag = "15")]
     pub erased_blocks: i32,
-    /// What its folder `backup` holds. Not counted for a bucket.
+    /// Bytes in the disk's `backup` folder. Not counted for a bucket.
     #[prost(uint64, tag = "280")]
     pub backup_bytes: u64,
-    /// Equal for folders that are lost together with one device. 0: not known.
+    /// Identifies the device. Equal for folders that would be lost together if one device failed. 0 if unknown.
     #[prost(fixed64, tag = "281")]
     pub device: u64,
-    /// Of a bucket.
+    /// For a bucket, whether it is encrypted.
     #[prost(bool, tag = "282")]
     pub is_encrypted: bool,
-    /// It takes no more blocks than this, since its index is in memory. 0: there is no limit, or it is not known.
+    /// Maximum number of blocks that the disk accepts, because its index is kept in memory. 0 if there is no
+    /// limit or the limit is unknown.
     #[prost(uint64, tag = "380")]
     pub blocks_max: u64,
-    /// How long a flush or the write of one MiB has recently taken. 0: not known.
+    /// Recent duration of a flush or of a 1 MiB write. 0 if unknown.
     #[prost(uint32, tag = "600")]
     pub write_micros: u32,
     /// Absent for a bucket, for a disk that is not open, and from block services of earlier releases.
     #[prost(message, optional, tag = "700")]
     pub counter: ::core::option::Option<DiskCounter>,
-    /// Why the last write has failed, until a probe succeeds. The disk is read-only meanwhile.
+    /// The error of the last failed write, kept until a probe write succeeds. The disk is read-only meanwhile.
     #[prost(string, tag = "701")]
     pub write_error: ::prost::alloc::string::String,
     /// How many of `io_errors` were failed writes after which a probe has succeeded.
     #[prost(uint64, tag = "702")]
     pub io_errors_overcome: u64,
-    /// Equal for the disks of one machine that share their free space. A process divides it only between its own disks. 0: not known.
+    /// Equal for the disks of one machine that share their free space. A process divides that space only among
+    /// its own disks. 0 if unknown.
     #[prost(fixed64, tag = "703")]
     pub space_pool: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Registered {
-    /// As in ClusterMapReply.
+    /// See `ClusterMapReply.access`.
     #[prost(message, optional, tag = "1")]
     pub access: ::core::option::Option<Access>,
-    /// For a janitor: the map has work that a user waits for.
+    /// Tells a janitor to fetch the map, because it contains work that a user is waiting for.
     #[prost(bool, tag = "2")]
     pub refresh_map: bool,
-    /// For a store.
+    /// The registry's clock. Only sent to stores.
     #[prost(message, optional, tag = "610")]
     pub clock: ::core::option::Option<ClusterClock>,
 }
-/// Clients and daemons tell of blocks that could not be read right.
+/// Sent by clients and daemons to report blocks that could not be read correctly.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReportBlocks {
     #[prost(message, repeated, tag = "1")]
@@ -7508,21 +7739,23 @@ pub struct SetFlags {
     pub set: u32,
     #[prost(uint32, tag = "3")]
     pub clear: u32,
-    /// From a janitor that sets DECOMMISSIONED. From level 6 on, the flag is then cleared when the disk returns.
+    /// Set by a janitor that writes off disks by setting DECOMMISSIONED. From level 6 on, the flag is then
+    /// cleared when the disk returns.
     #[prost(bool, tag = "700")]
     pub is_write_off: bool,
 }
-/// Disks that are gone for good and hold nothing any more: nobody speaks of them again. Needs the cluster secret.
+/// Removes from the registry disks that are permanently gone and no longer hold any data. Requires the cluster
+/// secret.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ForgetBlockServices {
     #[prost(fixed64, repeated, tag = "1")]
     pub block_services: ::prost::alloc::vec::Vec<u64>,
 }
-/// A janitor's heartbeat. The registry divides the files among the janitors. It chooses one for what is decided once: the
-/// first that registers, for as long as it sends heartbeats.
+/// A janitor's heartbeat. The registry divides the files among the janitors. It also chooses one janitor to
+/// make the cluster-wide decisions: the first to register, for as long as it keeps sending heartbeats.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RegisterJanitor {
-    /// Random at each start.
+    /// Random id chosen each time the janitor starts.
     #[prost(fixed64, tag = "1")]
     pub boot: u64,
     #[prost(string, tag = "2")]
@@ -7531,29 +7764,32 @@ pub struct RegisterJanitor {
     pub address: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "4")]
     pub tasks: ::prost::alloc::vec::Vec<JanitorTask>,
-    /// Where the jobs are.
+    /// Progress of the jobs.
     #[prost(message, repeated, tag = "5")]
     pub jobs: ::prost::alloc::vec::Vec<JobProgress>,
-    /// For each disk that is away, from the janitor that gives up disks.
+    /// One entry for each offline disk. Sent by the janitor that writes off disks.
     #[prost(message, repeated, tag = "30")]
     pub outlooks: ::prost::alloc::vec::Vec<RepairOutlook>,
     #[prost(message, optional, tag = "6")]
     pub at_risk: ::core::option::Option<FilesAtRisk>,
-    /// Set by a janitor that can share work; the registry ignores the value. One of 0.2.0 does everything if it is chosen, and else nothing.
+    /// Set by a janitor that can share work. The registry ignores the value. A 0.2.0 janitor does all the work
+    /// if it is chosen, and none otherwise.
     #[prost(message, optional, tag = "20")]
     pub share: ::core::option::Option<JanitorShare>,
-    /// Its repairs fail, or are far slower than those of the others. Other janitors should take over its share.
+    /// The janitor's repairs are failing, or are far slower than the other janitors' repairs. Other janitors
+    /// should take over its share.
     #[prost(bool, tag = "21")]
     pub stuck: bool,
-    /// The bytes of blocks that it has written since it started.
+    /// Bytes of blocks that the janitor has written since it started.
     #[prost(uint64, tag = "22")]
     pub bytes_moved: u64,
     #[prost(message, optional, tag = "240")]
     pub lost_directories: ::core::option::Option<LostDirectories>,
-    /// Of the chosen janitor.
+    /// Backup status. Only sent by the chosen janitor.
     #[prost(message, optional, tag = "280")]
     pub backups: ::core::option::Option<BackupReport>,
-    /// Set by a janitor that can share collection, tiering, totals and exports. One of 0.3.0 does them only if it is chosen.
+    /// Set by a janitor that can share maintenance: collection, tiering, totals and exports. A 0.3.0 janitor
+    /// does this work only if it is chosen.
     #[prost(message, optional, tag = "360")]
     pub upkeep: ::core::option::Option<JanitorUpkeep>,
     #[prost(message, optional, tag = "370")]
@@ -7561,7 +7797,8 @@ pub struct RegisterJanitor {
     #[prost(message, optional, tag = "430")]
     pub limits: ::core::option::Option<LimitsReport>,
 }
-/// Every change up to `current_to` in the shards of this share of upkeep has reached the totals of the root.
+/// Reports that every change up to `current_to`, in the shards of this maintenance share, has been propagated
+/// to the totals of the root.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TotalsProgress {
     #[prost(message, optional, tag = "1")]
@@ -7569,16 +7806,17 @@ pub struct TotalsProgress {
     #[prost(fixed64, tag = "2")]
     pub current_to: u64,
 }
-/// Published files, deleted ones too, that can lose no other block because disks are away or lost.
+/// Counts the published files, including deleted ones, that cannot lose another block because disks are
+/// offline or lost.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FilesAtRisk {
     #[prost(uint64, tag = "1")]
     pub files: u64,
-    /// Those among them that cannot be read.
+    /// How many of the files at risk cannot be read.
     #[prost(uint64, tag = "2")]
     pub unreadable: u64,
 }
-/// One of `count` parts into which the files are divided. 0 of 0: none.
+/// One of the `count` parts into which the files are divided. If both fields are 0, the janitor has no share.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct JanitorShare {
     #[prost(uint32, tag = "1")]
@@ -7597,44 +7835,45 @@ pub struct JanitorMember {
     pub address: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "4")]
     pub share: ::core::option::Option<JanitorShare>,
-    /// As in RegisterJanitor.
+    /// See the fields with the same names in `RegisterJanitor`.
     #[prost(bool, tag = "5")]
     pub stuck: bool,
     #[prost(uint64, tag = "6")]
     pub bytes_moved: u64,
-    /// Its share of collection, tiering, totals and exports. If no member has one, the chosen janitor does all of them.
+    /// The janitor's share of collection, tiering, totals and exports. If no member has a share, the chosen
+    /// janitor does all of this work.
     #[prost(message, optional, tag = "360")]
     pub upkeep_share: ::core::option::Option<JanitorShare>,
     #[prost(message, optional, tag = "361")]
     pub upkeep: ::core::option::Option<JanitorUpkeep>,
 }
-/// What janitors that share upkeep tell each other.
+/// State exchanged between janitors that share maintenance work.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct JanitorUpkeep {
-    /// What it has sent to buckets on one day, counted since 1970 (UTC).
+    /// The day, counted from 1970 (UTC), on which the janitor sent `bytes_sent` and `requests_sent` to buckets.
     #[prost(uint64, tag = "1")]
     pub day: u64,
     #[prost(uint64, tag = "2")]
     pub bytes_sent: u64,
     #[prost(uint64, tag = "3")]
     pub requests_sent: u64,
-    /// Rises whenever it has left blocks to erase.
+    /// Counter that increases whenever the janitor leaves blocks to be erased.
     #[prost(uint64, tag = "4")]
     pub garbage_made: u64,
-    /// Its finished parts of open collection jobs.
+    /// The janitor's finished parts of open collection jobs.
     #[prost(message, repeated, tag = "5")]
     pub parts: ::prost::alloc::vec::Vec<JobPart>,
-    /// Rises whenever garbage in its shards waits for a new backup.
+    /// Counter that increases whenever garbage in the janitor's shards is waiting for a new backup.
     #[prost(uint64, tag = "410")]
     pub backups_wanted: u64,
-    /// What its last round of garbage has found for the chosen janitor: the shards with marked versions, one byte each,
-    /// and whether a shard may have lost loans.
+    /// Results of the janitor's last garbage round, for the chosen janitor: the shards with marked versions (one
+    /// byte each), and whether a shard may have lost loans.
     #[prost(bytes = "bytes", tag = "411")]
     pub marked_shards: ::prost::bytes::Bytes,
     #[prost(bool, tag = "412")]
     pub are_loans_unsure: bool,
 }
-/// What a janitor has removed for a job in the shards of one share.
+/// The files and bytes that a janitor has removed for a job in the shards of one share.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct JobPart {
     #[prost(uint64, tag = "1")]
@@ -7665,10 +7904,11 @@ pub struct JanitorInfo {
     pub tasks: ::prost::alloc::vec::Vec<JanitorTask>,
     #[prost(message, optional, tag = "7")]
     pub at_risk: ::core::option::Option<FilesAtRisk>,
-    /// By host. A registry of 0.2.0 lists none: the chosen janitor does everything.
+    /// The live janitors, sorted by host. A 0.2.0 registry lists none, and the chosen janitor does all the work.
     #[prost(message, repeated, tag = "20")]
     pub members: ::prost::alloc::vec::Vec<JanitorMember>,
-    /// All stored totals have every change up to this instant. 0: not known. It is no part of the map's version.
+    /// All stored totals include every change up to this instant. 0 if unknown. This field does not affect the
+    /// map's version.
     #[prost(fixed64, tag = "370")]
     pub totals_current_to: u64,
     #[prost(message, optional, tag = "240")]
@@ -7678,20 +7918,20 @@ pub struct JanitorInfo {
     #[prost(message, optional, tag = "430")]
     pub limits: ::core::option::Option<LimitsReport>,
 }
-/// What it is doing.
+/// A task that a janitor is working on.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct JanitorTask {
     #[prost(enumeration = "JanitorTaskKind", tag = "1")]
     pub kind: i32,
-    /// The block service or the directory it is about; 0: all.
+    /// The block service or directory that the task applies to, or 0 for all of them.
     #[prost(fixed64, tag = "2")]
     pub about: u64,
-    /// One line for people: what it does or waits for, what it could not do.
+    /// A human-readable line that says what the task is doing, is waiting for, or could not do.
     #[prost(string, tag = "3")]
     pub state: ::prost::alloc::string::String,
     #[prost(fixed64, tag = "4")]
     pub started_at: u64,
-    /// 0 of 0: not known yet.
+    /// Progress of the task. The done and total values are both 0 while they are not known yet.
     #[prost(uint64, tag = "5")]
     pub spans_done: u64,
     #[prost(uint64, tag = "6")]
@@ -7702,43 +7942,46 @@ pub struct JanitorTask {
     pub bytes_total: u64,
     #[prost(uint64, tag = "9")]
     pub bytes_per_second: u64,
-    /// Spans it could not help: more of their blocks are gone than their parity.
+    /// Number of unrecoverable spans, which have lost more blocks than they have parity blocks.
     #[prost(uint64, tag = "10")]
     pub spans_lost: u64,
-    /// Fewest blocks that a span it is about can still lose.
+    /// The smallest number of further blocks that any span in this task can lose.
     #[prost(uint32, tag = "11")]
     pub least_redundancy: u32,
-    /// Of collection: what only snapshots keep.
+    /// For collection, the files and bytes that are kept only by snapshots.
     #[prost(uint64, tag = "12")]
     pub files_pinned: u64,
     #[prost(uint64, tag = "13")]
     pub bytes_pinned: u64,
-    /// Directories whose policy was set by 0.1.0: it keeps everything until it is set again. Not more than a few …
+    /// A few of the directories whose policy was set by 0.1.0. Such a policy keeps everything until it is set
+    /// again.
     #[prost(fixed64, repeated, tag = "14")]
     pub old_policies: ::prost::alloc::vec::Vec<u64>,
-    /// … of so many.
+    /// Total number of directories whose policy was set by 0.1.0.
     #[prost(uint64, tag = "15")]
     pub old_policies_total: u64,
-    /// Snapshots that policies ask for, and the registry has refused because there are too many.
+    /// Number of snapshots that policies call for, but that the registry rejected because there are too many.
     #[prost(uint64, tag = "16")]
     pub snapshots_missing: u64,
-    /// Of collection, whose time depends on names and not on bytes, and of repairs, which share their queues. 0: not known.
+    /// Estimated time remaining, or 0 if unknown. Set for collection, whose duration depends on names rather
+    /// than bytes, and for repairs, which share their queues.
     #[prost(uint64, tag = "17")]
     pub seconds_left: u64,
-    /// Of spreading below level 3, where no shard counts: files may depend on one failure domain until a round has ended.
+    /// For spreading below level 3, where shards do not count spans: files may depend on a single failure domain
+    /// until a round has finished.
     #[prost(bool, tag = "40")]
     pub round_owed: bool,
-    /// Of collection: for how long the directory that has waited longest has been due.
+    /// For collection, how long the longest-waiting directory has been due.
     #[prost(uint64, tag = "18")]
     pub seconds_late: u64,
-    /// Of collection: it has been late for long, and is not catching up.
+    /// Collection has been late for a long time and is not catching up.
     #[prost(bool, tag = "19")]
     pub falls_behind: bool,
-    /// Of collection: the janitor made this report during a pause.
+    /// The janitor created this report on collection while collection was paused.
     #[prost(bool, tag = "20")]
     pub paused: bool,
 }
-/// Work somebody asked for. The last few that are done are kept, to be looked at.
+/// Work that a user has requested. The last few finished jobs are kept for inspection.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Job {
     #[prost(uint64, tag = "1")]
@@ -7747,7 +7990,7 @@ pub struct Job {
     pub kind: i32,
     #[prost(fixed64, tag = "3")]
     pub directory: u64,
-    /// As it was typed, for people.
+    /// The path as the user typed it, for display.
     #[prost(string, tag = "4")]
     pub path: ::prost::alloc::string::String,
     #[prost(fixed64, tag = "5")]
@@ -7759,7 +8002,7 @@ pub struct Job {
 pub struct JobProgress {
     #[prost(uint64, tag = "1")]
     pub id: u64,
-    /// Where to go on.
+    /// Position at which the job resumes.
     #[prost(bytes = "bytes", tag = "2")]
     pub cursor: ::prost::bytes::Bytes,
     #[prost(uint64, tag = "3")]
@@ -7770,7 +8013,7 @@ pub struct JobProgress {
     pub bytes_done: u64,
     #[prost(bool, tag = "6")]
     pub done: bool,
-    /// From level 4 on: the files that have kept their redundancy, by what needs it.
+    /// Since level 4: the numbers of files that kept their redundancy, by the reason that they need it.
     #[prost(uint64, tag = "7")]
     pub spared_for_links: u64,
     #[prost(uint64, tag = "8")]
@@ -7784,7 +8027,8 @@ pub struct JobProgress {
     #[prost(uint64, tag = "521")]
     pub spared_for_object_locks: u64,
 }
-/// Adds a job (id 0), or ends one. Answers job. Needs the cluster secret, but for a job that collects what is due.
+/// Adds a job (if `id` is 0) or ends one. The reply is `job`. Requires the cluster secret, except for a job
+/// that collects what is due.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PutJob {
     #[prost(uint64, tag = "1")]
@@ -7798,89 +8042,95 @@ pub struct PutJob {
     #[prost(string, tag = "5")]
     pub path: ::prost::alloc::string::String,
 }
-/// A snapshot: a directory, with all that is in it and below, can be read as it was at an instant, whatever policies say.
+/// A snapshot. Keeps a directory tree readable as it was at an instant, regardless of policies.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Pin {
-    /// With the directory it is what the pin is known by. Text of 1 to 255 bytes.
+    /// Name of the snapshot: text of 1 to 255 bytes. The name and the directory together identify the pin.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
     #[prost(fixed64, tag = "2")]
     pub directory: u64,
     #[prost(fixed64, tag = "3")]
     pub instant: u64,
-    /// Then it goes by itself; 0: when people delete it.
+    /// When the snapshot expires automatically. 0 keeps it until a user deletes it.
     #[prost(fixed64, tag = "4")]
     pub until: u64,
-    /// For people: by whom or what it was made, and the path of the directory then.
+    /// For display: who or what created the snapshot, and the directory's path at that time.
     #[prost(string, tag = "5")]
     pub made_by: ::prost::alloc::string::String,
     #[prost(string, tag = "6")]
     pub path: ::prost::alloc::string::String,
     #[prost(fixed64, tag = "7")]
     pub made_at: u64,
-    /// Not 0: this directory has taken the place of `directory`, and the snapshot is listed there. Set by the registry.
+    /// If not 0, the directory that has replaced `directory`, and under which the snapshot is listed. Set by the
+    /// registry.
     #[prost(fixed64, tag = "235")]
     pub successor: u64,
-    /// An admin of the cluster has made it, so no grant allows removing it. Set by the registry, from level 4 on.
+    /// A cluster admin created the snapshot, so no grant allows removing it. Set by the registry, from level 4
+    /// on.
     #[prost(bool, tag = "240")]
     pub is_protected: bool,
-    /// Not 0: until then no login removes it or purges what it has (BK-7). It only rises, and `until` is not before it. ListPins says 0
-    /// once it has passed. From level 4 on.
+    /// If not 0, no login can remove the snapshot or purge its contents before this time (BK-7). The value only
+    /// increases, and `until` is never earlier. `ListPins` reports 0 once the time has passed. Requires level 4.
     #[prost(fixed64, tag = "270")]
     pub locked_until: u64,
-    /// The user who has made it, and may remove it as a writer. Set by the registry, from level 4 on.
+    /// The user who created the snapshot, and who may remove it with only the writer role. Set by the registry,
+    /// from level 4 on.
     #[prost(string, tag = "430")]
     pub maker: ::prost::alloc::string::String,
 }
-/// Answers pin. The instant must not be older than three quarters of the cluster's grace. If the snapshot exists with this instant,
-/// only its lock is raised.
+/// Creates a snapshot. The reply is `pin`. The instant must not be older than three quarters of the cluster's
+/// grace period. If the snapshot already exists with this instant, only its lock is extended.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PutPin {
     #[prost(message, optional, tag = "1")]
     pub pin: ::core::option::Option<Pin>,
-    /// The instant means "now". If a purge has overtaken the request, the snapshot is of the purge fence instead (GC-14).
+    /// The instant means "now". If a purge has overtaken the request, the snapshot is taken at the purge fence
+    /// instead (GC-14).
     #[prost(bool, tag = "240")]
     pub is_of_now: bool,
 }
-/// Answers the pin that was there.
+/// Deletes a snapshot. The reply is the deleted pin.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeletePin {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
     #[prost(fixed64, tag = "2")]
     pub directory: u64,
-    /// The sender is no admin of the cluster. Set by the registry.
+    /// The sender is not a cluster admin. Set by the registry.
     #[prost(bool, tag = "240")]
     pub is_by_grant: bool,
-    /// It is removed although it is locked. Needs the cluster secret.
+    /// Remove the snapshot even if it is locked. Requires the cluster secret.
     #[prost(bool, tag = "270")]
     pub breaks_lock: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListPins {
-    /// Not 0: the sender will purge entries that died until then. The registry first raises the purge fence at least that far.
+    /// If not 0, the sender is about to purge entries that died up to this instant. The registry first raises
+    /// the purge fence at least that far.
     #[prost(fixed64, tag = "240")]
     pub purges_until: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListPinsReply {
-    /// By directory and name.
+    /// Sorted by directory and name.
     #[prost(message, repeated, tag = "1")]
     pub pins: ::prost::alloc::vec::Vec<Pin>,
-    /// All pins that were made until then are here, but for those that were deleted.
+    /// The list includes every pin created up to this instant, except for deleted pins.
     #[prost(fixed64, tag = "2")]
     pub read_at: u64,
     /// The caller sees only the snapshots of its areas.
     #[prost(bool, tag = "220")]
     pub is_partial: bool,
-    /// As in RegistryMetaRow.
+    /// See `RegistryMetaRow.purge_fence`.
     #[prost(fixed64, tag = "240")]
     pub purge_fence: u64,
-    /// As in RegistryMetaRow, but 0 once that instant has passed.
+    /// Same as `RegistryMetaRow.objects_locked_until`, but 0 once that instant has passed.
     #[prost(fixed64, tag = "521")]
     pub objects_locked_until: u64,
 }
-/// Asks which of these entries are still needed, also by what a user with grants cannot see. At most `BATCH_OPS_MAX`.
+/// Asks which of these entries are still needed, including by things that a user with grants cannot see. At
+/// most `BATCH_OPS_MAX` entries.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CheckPurge {
     #[prost(message, repeated, tag = "1")]
@@ -7888,28 +8138,30 @@ pub struct CheckPurge {
     /// For old versions of a file with hard links: how many of its names the purge covers.
     #[prost(uint32, tag = "2")]
     pub links: u32,
-    /// A daemon asks for the user with these grants. For other callers, their own count.
+    /// The grants of the user on whose behalf a daemon asks. For other callers, the caller's own grants apply.
     #[prost(message, repeated, tag = "3")]
     pub grants: ::prost::alloc::vec::Vec<Grant>,
-    /// A daemon asks for an admin of the cluster, whom only locked snapshots stop.
+    /// A daemon is asking on behalf of a cluster admin, so only locked snapshots prevent the purge.
     #[prost(bool, tag = "270")]
     pub only_locks: bool,
 }
-/// Of a shard's leader, from level 4 on: a login wants to lock a version. It is refused unless the directory has the policy `object-lock`.
-/// Otherwise the cluster counts as locked at least until then. Answers registered.
+/// Sent by a shard's leader when a login wants to lock a version. Rejected unless the directory has the policy
+/// `object-lock`. Otherwise the registry records that the cluster has locked objects at least until `until`.
+/// The reply is `registered`. Requires level 4.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AllowLock {
     #[prost(fixed64, tag = "1")]
     pub directory: u64,
-    /// 0: it is a legal hold, which has no date.
+    /// When the lock ends, or 0 for a legal hold, which has no date.
     #[prost(fixed64, tag = "2")]
     pub until: u64,
-    /// Level 5. If it is set, no directory is meant.
+    /// Level 5: reports a step of a lock search. If set, the request does not refer to a directory.
     #[prost(enumeration = "LockSearch", tag = "622")]
     pub search: i32,
 }
-/// A shard or the coordinator asks whether a directory may leave its path, where the policy `object-lock` may keep it. Answers
-/// registered, or Malformed with the reason. Needs the cluster secret.
+/// Sent by a shard or the coordinator to ask whether a directory may leave its path, which the policy
+/// `object-lock` may forbid. The reply is `registered`, or `Malformed` with the reason. Requires the cluster
+/// secret.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AllowMove {
     #[prost(fixed64, tag = "1")]
@@ -7918,36 +8170,36 @@ pub struct AllowMove {
     pub name: ::prost::bytes::Bytes,
     #[prost(fixed64, tag = "3")]
     pub target: u64,
-    /// Of an undelete.
+    /// For an undelete, when the entry died.
     #[prost(fixed64, tag = "4")]
     pub died_at: u64,
-    /// 0: it is removed or replaced.
+    /// The destination directory, or 0 if the directory is being removed or replaced.
     #[prost(fixed64, tag = "5")]
     pub new_directory: u64,
     #[prost(bytes = "bytes", tag = "6")]
     pub new_name: ::prost::bytes::Bytes,
 }
-/// Stops the collector, or lets it go on. Answers registered.
+/// Pauses or resumes garbage collection. The reply is `registered`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PauseCollection {
     #[prost(bool, tag = "1")]
     pub paused: bool,
-    /// Level 5: declares the hosts' clocks right, and changes no pause.
+    /// Level 5: confirms that the hosts' clocks are correct, and neither pauses nor resumes collection.
     #[prost(bool, tag = "610")]
     pub trusts_clock: bool,
 }
-/// A directory of the cluster that programs of a host use as one of their own. Its host and mountpoint say which one it is.
-/// Each text is one line of at most `eggs_proto::limits::MOUNT_TEXT_BYTES_MAX` bytes.
+/// A directory of the cluster that is mounted on a host. The host and the mountpoint identify the mount. Each
+/// text field is one line of at most `eggs_proto::limits::MOUNT_TEXT_BYTES_MAX` bytes.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Mount {
-    /// When its process began: a later process at the same place follows an earlier one.
+    /// When the mount's process started. A later process at the same mountpoint supersedes an earlier process.
     #[prost(fixed64, tag = "1")]
     pub started_at: u64,
     #[prost(string, tag = "2")]
     pub host: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
     pub mountpoint: ::prost::alloc::string::String,
-    /// As in the host's table of mounts: `HOST:PORT:/PATH`.
+    /// The source as shown in the host's mount table: `HOST:PORT:/PATH`.
     #[prost(string, tag = "4")]
     pub source: ::prost::alloc::string::String,
     #[prost(bool, tag = "5")]
@@ -7956,39 +8208,39 @@ pub struct Mount {
     pub process: u32,
     #[prost(string, tag = "7")]
     pub version: ::prost::alloc::string::String,
-    /// Requests of programs that wait for the cluster.
+    /// Number of application requests that are waiting for the cluster.
     #[prost(uint64, tag = "8")]
     pub waiting: u64,
-    /// Errors that programs got, beside refusals, and the last of them.
+    /// Number of errors returned to applications, not counting ordinary rejections, and the most recent error.
     #[prost(uint64, tag = "9")]
     pub errors: u64,
     #[prost(string, tag = "10")]
     pub last_error: ::prost::alloc::string::String,
-    /// It cannot tell whether a program that closes a file was killed.
+    /// The mount cannot determine whether a program that closes a file was killed.
     #[prost(bool, tag = "11")]
     pub closers_unknown: bool,
-    /// Files whose writers were killed, and whose bytes can be undeleted: the paths of the last few, and the number of all. A list
-    /// of very many mounts may lack the paths.
+    /// Files whose writers were killed, and whose contents can be undeleted: the paths of the last few, and the
+    /// total count. The paths may be omitted from a list of very many mounts.
     #[prost(string, repeated, tag = "12")]
     pub unfinished: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(uint64, tag = "13")]
     pub unfinished_count: u64,
-    /// The directory that it shows, or showed last. 0 for a mount of the past.
+    /// The directory that the mount shows, or last showed. 0 for a mount of a historical instant.
     #[prost(fixed64, tag = "240")]
     pub directory: u64,
-    /// That directory has left the mounted path, and the mount has gone along.
+    /// The mounted directory has moved away from the mounted path, and the mount has followed it.
     #[prost(bool, tag = "241")]
     pub has_moved: bool,
-    /// That directory was removed, and no other has the mounted path.
+    /// The mounted directory was removed, and no other directory is at the mounted path.
     #[prost(bool, tag = "242")]
     pub is_lost: bool,
 }
-/// Answers registered.
+/// A mount's heartbeat. The reply is `registered`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RegisterMount {
     #[prost(message, optional, tag = "1")]
     pub mount: ::core::option::Option<Mount>,
-    /// It was unmounted, and is not listed any more.
+    /// The mount was unmounted, and should no longer be listed.
     #[prost(bool, tag = "2")]
     pub has_ended: bool,
 }
@@ -7996,10 +8248,10 @@ pub struct RegisterMount {
 pub struct ListMounts {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListMountsReply {
-    /// By host and mountpoint.
+    /// Sorted by host and mountpoint.
     #[prost(message, repeated, tag = "1")]
     pub mounts: ::prost::alloc::vec::Vec<MountInfo>,
-    /// The registry's clock: what every `last_seen` is to be compared with.
+    /// The current time on the registry's clock. Compare every `last_seen` with this value.
     #[prost(fixed64, tag = "2")]
     pub now: u64,
 }
@@ -8007,25 +8259,26 @@ pub struct ListMountsReply {
 pub struct MountInfo {
     #[prost(message, optional, tag = "1")]
     pub mount: ::core::option::Option<Mount>,
-    /// It was heard of lately.
+    /// The mount has sent a heartbeat recently.
     #[prost(bool, tag = "2")]
     pub alive: bool,
     #[prost(fixed64, tag = "3")]
     pub last_seen: u64,
 }
-/// What one client has asked of shards, coordinator and disks during its last period.
+/// The requests that one client sent to shards, the coordinator and disks during its last reporting period.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Activity {
     #[prost(string, tag = "1")]
     pub host: ::prost::alloc::string::String,
-    /// The mountpoint of a mount, else the name of a program. Each is one line, as in Mount.
+    /// The mountpoint for a mount, otherwise the program's name. Each text field is one line, as in `Mount`.
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
     #[prost(bool, tag = "3")]
     pub is_mount: bool,
     #[prost(uint32, tag = "4")]
     pub process: u32,
-    /// Set by the registry, as its port knows the sender. Empty in an open cluster.
+    /// The sender's user name as identified by the registry's port. Set by the registry. Empty in an open
+    /// cluster.
     #[prost(string, tag = "5")]
     pub user: ::prost::alloc::string::String,
     #[prost(uint64, tag = "6")]
@@ -8035,35 +8288,36 @@ pub struct Activity {
     pub metadata_requests: u64,
     #[prost(uint64, tag = "8")]
     pub metadata_us: u64,
-    /// The same for disks.
+    /// Finished requests to disks, and the sum of their latencies.
     #[prost(uint64, tag = "9")]
     pub block_requests: u64,
     #[prost(uint64, tag = "10")]
     pub block_us: u64,
-    /// Of blocks, with parity.
+    /// Bytes of blocks read and written, including parity.
     #[prost(uint64, tag = "11")]
     pub bytes_read: u64,
     #[prost(uint64, tag = "12")]
     pub bytes_written: u64,
-    /// Requests of both kinds that failed.
+    /// Number of failed metadata and block requests.
     #[prost(uint64, tag = "13")]
     pub errors: u64,
     #[prost(message, optional, tag = "190")]
     pub cache: ::core::option::Option<CacheTraffic>,
 }
-/// Answers registered. A client that was idle sends none.
+/// Reports a client's recent activity. The reply is `registered`. A client that was idle sends no report.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReportActivity {
-    /// A random number of the client: its next report replaces this one.
+    /// A random id of the client. The client's next report replaces this report.
     #[prost(fixed64, tag = "1")]
     pub client: u64,
     #[prost(message, optional, tag = "2")]
     pub activity: ::core::option::Option<Activity>,
 }
-/// Answers activities.
+/// Lists the activity of clients. The reply is `activities`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListActivity {
-    /// The sums of requests, bytes and `cache` over about an hour, by user, host and name. The busiest come first.
+    /// Return the sums of requests, bytes and `cache` over about an hour, grouped by user, host and name,
+    /// busiest first.
     #[prost(bool, tag = "190")]
     pub last_hour: bool,
 }
@@ -8080,13 +8334,13 @@ pub struct PeerCache {
     pub host: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub address: ::prost::alloc::string::String,
-    /// What it may keep for peers, and what it has.
+    /// How many bytes the cache may keep for peers, and how many it holds.
     #[prost(uint64, tag = "3")]
     pub capacity_bytes: u64,
     #[prost(uint64, tag = "4")]
     pub used_bytes: u64,
 }
-/// Answers caches: those of the caller's login.
+/// Lists the caches that use the caller's login. The reply is `caches`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListCaches {
     /// The heartbeat of a cache.
@@ -8094,10 +8348,10 @@ pub struct ListCaches {
     pub register: ::core::option::Option<PeerCache>,
     #[prost(bool, tag = "2")]
     pub has_ended: bool,
-    /// Those of all logins. Needs the cluster secret.
+    /// List the caches of all logins. Requires the cluster secret.
     #[prost(bool, tag = "3")]
     pub all: bool,
-    /// The registry sets this itself.
+    /// The caller's user name. Set by the registry.
     #[prost(string, tag = "4")]
     pub user: ::prost::alloc::string::String,
 }
@@ -8105,7 +8359,8 @@ pub struct ListCaches {
 pub struct Caches {
     #[prost(message, repeated, tag = "1")]
     pub caches: ::prost::alloc::vec::Vec<PeerCache>,
-    /// The caches with the caller's login, and the 32 bytes by which they recognise each other.
+    /// Id of the group of caches that use the caller's login, and the 32-byte secret with which they
+    /// authenticate each other.
     #[prost(uint64, tag = "2")]
     pub group: u64,
     #[prost(bytes = "bytes", tag = "3")]
@@ -8114,30 +8369,31 @@ pub struct Caches {
 /// A directory that the janitor mirrors to a bucket.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Export {
-    /// When it was added.
+    /// Identifies the export. The value is the time at which the export was added.
     #[prost(fixed64, tag = "1")]
     pub id: u64,
     #[prost(fixed64, tag = "2")]
     pub directory: u64,
-    /// For people: where the janitor last saw the directory.
+    /// The path at which the janitor last saw the directory, for display.
     #[prost(string, tag = "3")]
     pub path: ::prost::alloc::string::String,
     /// `s3://bucket/prefix`
     #[prost(string, tag = "4")]
     pub bucket: ::prost::alloc::string::String,
-    /// The bucket has had the directory as it was then; 0: not yet.
+    /// The instant of the last complete copy of the directory in the bucket, or 0 if there has been none yet.
     #[prost(fixed64, tag = "5")]
     pub complete_at: u64,
-    /// For people: why the last round has failed, or which files the bucket lacks.
+    /// Human-readable text that says why the last round failed, or which files are missing from the bucket.
     #[prost(string, tag = "6")]
     pub problem: ::prost::alloc::string::String,
-    /// The rest is stored from level 4 on.
+    /// This field and the following fields are stored from level 4 on.
     #[prost(enumeration = "ExportOutcome", tag = "240")]
     pub outcome: i32,
-    /// As of `complete_at`. Unset: not counted yet.
+    /// The entries that were left out as of `complete_at`. Unset if they have not been counted yet.
     #[prost(message, optional, tag = "241")]
     pub left_out: ::core::option::Option<LeftOut>,
-    /// The registry's stores when the last round began. They tell the cluster from its copies.
+    /// Fingerprints of the registry's stores when the last round began. They distinguish the cluster from its
+    /// copies.
     #[prost(message, repeated, tag = "242")]
     pub owner: ::prost::alloc::vec::Vec<StoreBirthmark>,
 }
@@ -8145,11 +8401,11 @@ pub struct Export {
 pub struct StoreBirthmark {
     #[prost(fixed64, tag = "1")]
     pub store: u64,
-    /// As in RegisterStore.
+    /// See `RegisterStore.birthmark`.
     #[prost(fixed64, tag = "2")]
     pub birthmark: u64,
 }
-/// The entries of an exported tree that have no objects.
+/// The entries of an exported tree that are not fully represented in the bucket.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeftOut {
     /// Files and directories whose paths cannot be keys.
@@ -8162,7 +8418,7 @@ pub struct LeftOut {
     #[prost(message, optional, tag = "3")]
     pub attributes: ::core::option::Option<CountedPaths>,
 }
-/// A number of things, and the paths of a few of them, for people.
+/// A count of items, and the paths of a few of them for display.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CountedPaths {
     #[prost(uint64, tag = "1")]
@@ -8177,11 +8433,13 @@ pub struct LostDirectories {
     pub of_grants: ::core::option::Option<CountedPaths>,
     #[prost(message, optional, tag = "2")]
     pub of_access_keys: ::core::option::Option<CountedPaths>,
-    /// Not removed: copies that `sync --follow` no longer keeps current, each with the reason.
+    /// Copies that `sync --follow` no longer keeps up to date, each with the reason. These directories have not
+    /// been removed.
     #[prost(message, optional, tag = "610")]
     pub of_followers: ::core::option::Option<CountedPaths>,
 }
-/// Answers exports, with the one that it is about. Needs the cluster secret.
+/// Adds, updates or removes an export. The reply is `exports`, containing that export. Requires the cluster
+/// secret.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChangeExport {
     #[prost(oneof = "change_export::Change", tags = "1, 2, 3")]
@@ -8193,10 +8451,11 @@ pub mod change_export {
     pub enum Change {
         #[prost(message, tag = "1")]
         Add(super::Export),
-        /// Of the janitor: the export after a round. It changes neither `directory` nor `bucket`.
+        /// Sent by the janitor to report the export's state after a round. Changes neither `directory` nor
+        /// `bucket`.
         #[prost(message, tag = "2")]
         Report(super::Export),
-        /// Its snapshots go with it.
+        /// Removes the export with this id, together with its snapshots.
         #[prost(fixed64, tag = "3")]
         Remove(u64),
     }
@@ -8208,10 +8467,11 @@ pub struct Exports {
     #[prost(message, repeated, tag = "1")]
     pub exports: ::prost::alloc::vec::Vec<Export>,
 }
-/// Blocks that readers have reported and nobody has repaired: at most some thousands, since the registry's leader started.
+/// Lists the bad blocks that readers have reported since the registry's leader started and that have not been
+/// repaired. At most a few thousand.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListBadBlocks {
-    /// These are repaired, or were not bad: forget them first.
+    /// Blocks to remove from the list first, because they were repaired or were not bad.
     #[prost(message, repeated, tag = "1")]
     pub forget: ::prost::alloc::vec::Vec<BadBlock>,
     /// Level 6: these reported blocks belong to spans that cannot be rebuilt.
@@ -8223,29 +8483,30 @@ pub struct ListBadBlocksReply {
     #[prost(message, repeated, tag = "1")]
     pub blocks: ::prost::alloc::vec::Vec<BadBlock>,
 }
-/// Who is let in, as far as every port has to know it.
+/// The access control state that every port needs in order to admit callers.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Access {
-    /// Only those with a pass, with the cluster secret, or with the same local user as the daemon. An open cluster answers anybody.
+    /// The cluster admits only callers that have a pass, have the cluster secret, or run as the same local user
+    /// as the daemon. An open cluster admits every caller.
     #[prost(bool, tag = "1")]
     pub closed: bool,
-    /// Counted up every quarter of an hour. Passes of this epoch and of the three before it are good.
+    /// Incremented every 15 minutes. Passes from this epoch and the three preceding epochs are valid.
     #[prost(uint64, tag = "2")]
     pub epoch: u64,
-    /// The numbers of users that were removed in one of these epochs.
+    /// The numbers of the users that were removed during one of the valid epochs.
     #[prost(uint64, repeated, tag = "3")]
     pub removed: ::prost::alloc::vec::Vec<u64>,
 }
-/// Who could get in, in numbers.
+/// Counts of the ways in which the cluster can be accessed.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AccessCounts {
     #[prost(uint32, tag = "1")]
     pub users: u32,
-    /// Of new hosts, that can still be used.
+    /// Number of invitations for new hosts that can still be used.
     #[prost(uint32, tag = "2")]
     pub invitations: u32,
-    /// Connections over which programs on other hosts ask this replica of the registry in plain text. They are refused when the cluster
-    /// is closed.
+    /// Number of unencrypted connections from programs on other hosts to this registry replica. Such connections
+    /// are rejected once the cluster is closed.
     #[prost(uint32, tag = "3")]
     pub plain_connections: u32,
 }
@@ -8257,10 +8518,11 @@ pub struct User {
     pub role: i32,
     #[prost(fixed64, tag = "3")]
     pub added_at: u64,
-    /// No other user of the cluster has it, nor will any have it later. A new role comes with a new number.
+    /// A number that is unique in the cluster and is never reused. The user gets a new number when its role
+    /// changes.
     #[prost(uint64, tag = "4")]
     pub number: u64,
-    /// These as in UserRow.
+    /// See the fields with the same names in `UserRow`.
     #[prost(message, optional, tag = "430")]
     pub owner: ::core::option::Option<Owner>,
     #[prost(fixed64, tag = "431")]
@@ -8268,7 +8530,7 @@ pub struct User {
     #[prost(fixed64, tag = "432")]
     pub used_at: u64,
 }
-/// Exchanges the secret of a login for a pass. Anybody may ask.
+/// Exchanges the secret of a login for a pass (access token). Any caller may send this request.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetPass {
     #[prost(string, tag = "1")]
@@ -8285,36 +8547,37 @@ pub struct Pass {
     pub role: i32,
     #[prost(message, repeated, tag = "3")]
     pub grants: ::prost::alloc::vec::Vec<Grant>,
-    /// As in UserRow.
+    /// See `UserRow.owner`.
     #[prost(message, optional, tag = "430")]
     pub owner: ::core::option::Option<Owner>,
-    /// The directories of the ways of its areas, in ascending order. Empty if the user may read everything.
+    /// The directories that lead to the user's areas, in ascending order. Empty if the user may read everything.
     #[prost(fixed64, repeated, tag = "440")]
     pub ways: ::prost::alloc::vec::Vec<u64>,
 }
-/// Answers authority. A user of that name must not exist.
+/// Adds a user. No user with that name may exist yet. The reply is `authority`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AddUser {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
     #[prost(enumeration = "UserRole", tag = "2")]
     pub role: i32,
-    /// BLAKE3 of the login's secret, which the registry does not learn before it is used.
+    /// BLAKE3 hash of the login's secret. The registry does not see the secret itself until the login is used.
     #[prost(bytes = "bytes", tag = "3")]
     pub secret_hash: ::prost::bytes::Bytes,
-    /// These as in UserRow. From level 4 on.
+    /// See the fields with the same names in `UserRow`. Requires level 4.
     #[prost(message, optional, tag = "430")]
     pub owner: ::core::option::Option<Owner>,
     #[prost(fixed64, tag = "431")]
     pub expires_at: u64,
 }
-/// Answers registered. Passes that the user has end with it.
+/// Removes a user and revokes the user's passes. The reply is `registered`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemoveUser {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
 }
-/// Answers registered. The login stays valid, and the passes with the old role end.
+/// Changes a user's role. The login stays valid, and passes with the old role are revoked. The reply is
+/// `registered`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetRole {
     #[prost(string, tag = "1")]
@@ -8322,22 +8585,22 @@ pub struct SetRole {
     #[prost(enumeration = "UserRole", tag = "2")]
     pub role: i32,
 }
-/// Gives a user a new login. The old one ends, and so do its passes. Answers authority.
+/// Gives a user a new login, and revokes the old login and its passes. The reply is `authority`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RenewUser {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// As in AddUser.
+    /// See `AddUser.secret_hash`.
     #[prost(bytes = "bytes", tag = "2")]
     pub secret_hash: ::prost::bytes::Bytes,
-    /// As in SetUser.
+    /// See `SetUser.expires_at`.
     #[prost(fixed64, optional, tag = "430")]
     pub expires_at: ::core::option::Option<u64>,
 }
-/// Answers identity.
+/// Returns the caller's identity. The reply is `identity`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Whoami {}
-/// The caller, as the port knows it. Both are empty in an open cluster.
+/// The caller, as identified by the port. Both fields are empty in an open cluster.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Identity {
     #[prost(string, tag = "1")]
@@ -8350,42 +8613,46 @@ pub struct Identity {
 pub struct ListUsers {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListUsersReply {
-    /// By name.
+    /// Sorted by name.
     #[prost(message, repeated, tag = "1")]
     pub users: ::prost::alloc::vec::Vec<User>,
 }
 /// A directory with grants, and everything below it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Area {
-    /// From 1, and never used again. 0 is the whole filesystem, which has no row and no marks.
+    /// Area numbers start at 1 and are never reused. Area 0 is the whole filesystem, which has no row and no
+    /// marks.
     #[prost(uint64, tag = "1")]
     pub number: u64,
     #[prost(fixed64, tag = "2")]
     pub directory: u64,
-    /// The path that the directory had at the last grant, for people. It may be empty.
+    /// The directory's path at the time of the last grant, for display. May be empty.
     #[prost(bytes = "bytes", tag = "3")]
     pub path: ::prost::bytes::Bytes,
     #[prost(enumeration = "AreaState", tag = "4")]
     pub state: i32,
-    /// How many users have a grant on it.
+    /// Number of users that have a grant on the area.
     #[prost(uint32, tag = "5")]
     pub grants: u32,
-    /// Its directory and those that are or were above it, the present ones first. From level 4 on. Lists of grants leave it out.
+    /// The area's directory and its current and former ancestors, current ones first. Since level 4. Omitted in
+    /// lists of grants.
     #[prost(fixed64, repeated, tag = "430")]
     pub way: ::prost::alloc::vec::Vec<u64>,
-    /// From level 4 on: how often its tree was marked, and after which of these the janitor has last checked it (ADR 0077).
+    /// Since level 4: how many times the area's tree has been marked, and the marking after which the janitor
+    /// last checked the tree (ADR 0077).
     #[prost(uint32, tag = "470")]
     pub markings: u32,
     #[prost(uint32, tag = "471")]
     pub checked: u32,
-    /// What that check could not rewrite.
+    /// The files that the last check could not rewrite.
     #[prost(message, optional, tag = "472")]
     pub unchecked: ::core::option::Option<UncheckedFiles>,
 }
-/// Gives a user a role in a directory, or with USER_ROLE_NONE revokes it. Answers registered.
+/// Grants a user a role in a directory, or revokes the grant if the role is `USER_ROLE_NONE`. The reply is
+/// `registered`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetGrant {
-    /// From level 4 on, `group:NAME` stands for a group.
+    /// The user's name. From level 4 on, `group:NAME` names a group.
     #[prost(string, tag = "1")]
     pub user: ::prost::alloc::string::String,
     #[prost(fixed64, tag = "2")]
@@ -8395,53 +8662,55 @@ pub struct SetGrant {
     #[prost(enumeration = "UserRole", tag = "4")]
     pub role: i32,
 }
-/// Answers grants.
+/// Lists grants. The reply is `grants`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListGrants {
-    /// Empty: of all users.
+    /// The user whose grants to list. Empty lists the grants of all users.
     #[prost(string, tag = "1")]
     pub user: ::prost::alloc::string::String,
-    /// Of the caller, whose name the registry puts into `user`. Every user may ask for these.
+    /// List the caller's own grants, which every user may do. The registry puts the caller's name into `user`.
     #[prost(bool, tag = "2")]
     pub own: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Grants {
-    /// By user and area. The list of one user also has the grants of its groups.
+    /// Sorted by user and area. The list for a single user also includes the grants of the user's groups.
     #[prost(message, repeated, tag = "1")]
     pub grants: ::prost::alloc::vec::Vec<UserGrant>,
     /// The areas of these grants.
     #[prost(message, repeated, tag = "2")]
     pub areas: ::prost::alloc::vec::Vec<Area>,
-    /// In the list of one user: its role in the cluster. Hosts of 0.3.0 do not set it.
+    /// The user's role in the cluster, if the list is for a single user. Hosts running 0.3.0 do not set this
+    /// field.
     #[prost(enumeration = "UserRole", tag = "440")]
     pub role: i32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UserGrant {
-    /// As in SetGrant.
+    /// See `SetGrant.user`.
     #[prost(string, tag = "1")]
     pub user: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "2")]
     pub grant: ::core::option::Option<Grant>,
 }
-/// Of the janitor. Answers areas.
+/// Sent by the janitor to list all areas. The reply is `areas`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListAreas {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AreaList {
-    /// By number.
+    /// Sorted by number.
     #[prost(message, repeated, tag = "1")]
     pub areas: ::prost::alloc::vec::Vec<Area>,
 }
-/// The janitor has marked or cleared an area. This changes nothing if the area has another state by now. Answers registered.
+/// Reports that the janitor has finished marking or clearing an area. Has no effect if the area's state has
+/// changed in the meantime. The reply is `registered`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FinishArea {
     #[prost(uint64, tag = "1")]
     pub number: u64,
     #[prost(enumeration = "AreaState", tag = "2")]
     pub done: i32,
-    /// Not 0: it reports the check after this marking instead.
+    /// If not 0, the request instead reports the check that followed the marking with this number.
     #[prost(uint32, tag = "470")]
     pub checked: u32,
     #[prost(message, optional, tag = "471")]
@@ -8452,23 +8721,25 @@ pub struct FinishArea {
 pub struct UncheckedFiles {
     #[prost(uint32, tag = "1")]
     pub count: u32,
-    /// The first one and the reason, for people. At most `UNCHECKED_TEXT_BYTES_MAX`.
+    /// Human-readable text with the first file and the reason. At most `UNCHECKED_TEXT_BYTES_MAX` bytes.
     #[prost(string, tag = "2")]
     pub first: ::prost::alloc::string::String,
 }
-/// With it, programs act as a user through S3. Its secret follows from its id and the cluster secret, and is not stored.
+/// An S3 access key, with which programs act as a user. The key's secret is derived from its id and the
+/// cluster secret, and is not stored.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AccessKey {
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub user: ::prost::alloc::string::String,
-    /// The directory whose children are its buckets, and the path that it had then.
+    /// The directory whose children are the key's buckets, and its path when the key was added.
     #[prost(fixed64, tag = "3")]
     pub root: u64,
     #[prost(bytes = "bytes", tag = "4")]
     pub root_path: ::prost::bytes::Bytes,
-    /// Of new files. If both are 0 and the user has an owner, replies have that.
+    /// Owner of new files. If `uid` and `gid` are both 0 and the user has an `Owner`, replies contain the user's
+    /// values instead.
     #[prost(uint32, tag = "5")]
     pub uid: u32,
     #[prost(uint32, tag = "6")]
@@ -8478,45 +8749,49 @@ pub struct AccessKey {
     /// Set by the registry.
     #[prost(fixed64, tag = "8")]
     pub added_at: u64,
-    /// The permission bits that new files and directories do not get. Unset: 022. From level 4 on.
+    /// The permission bits that new files and directories do not get. Defaults to 022. Requires level 4.
     #[prost(uint32, optional, tag = "240")]
     pub umask: ::core::option::Option<u32>,
-    /// Its user has made it, so it ends when that gets a new login. Set by the registry, from level 4 on.
+    /// The key was created by its own user, so it is revoked when that user gets a new login. Set by the
+    /// registry, from level 4 on.
     #[prost(bool, tag = "440")]
     pub is_self_made: bool,
 }
-/// Answers access_key, without a pass. The connection must be encrypted or local.
+/// Adds an access key. The reply is `access_key`, without a pass. The connection must be encrypted or local.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AddAccessKey {
     #[prost(message, optional, tag = "1")]
     pub key: ::core::option::Option<AccessKey>,
 }
-/// Answers registered.
+/// Removes an access key. The reply is `registered`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemoveAccessKey {
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
 }
-/// Answers access_keys.
+/// Lists access keys. The reply is `access_keys`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListAccessKeys {
-    /// Empty: of all users.
+    /// The user whose keys to list. Empty lists the keys of all users.
     #[prost(string, tag = "1")]
     pub user: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AccessKeys {
-    /// By id.
+    /// Sorted by id.
     #[prost(message, repeated, tag = "1")]
     pub keys: ::prost::alloc::vec::Vec<AccessKey>,
 }
-/// Of a gateway. Answers access_key. The connection must be encrypted or local.
+/// Sent by an S3 gateway to look up an access key. The reply is `access_key`. The connection must be encrypted
+/// or local.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetAccessKey {
-    /// Empty: for unsigned requests, which have the grants of the user `anonymous`. `anonymous-history`: for those that read snapshots.
+    /// The key's id. Empty for unsigned requests, which have the grants of the user `anonymous`, and
+    /// `anonymous-history` for unsigned requests that read snapshots.
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
-    /// The login of a gateway. It is in the request because an open cluster looks at no pass. Absent: the cluster secret is needed.
+    /// The gateway's login. Sent in the request because an open cluster does not check passes. If absent, the
+    /// cluster secret is required.
     #[prost(message, optional, tag = "2")]
     pub login: ::core::option::Option<GetPass>,
 }
@@ -8526,27 +8801,29 @@ pub struct OpenAccessKey {
     pub key: ::core::option::Option<AccessKey>,
     #[prost(string, tag = "2")]
     pub secret: ::prost::alloc::string::String,
-    /// Of the key's user. It has grants and no role in the cluster.
+    /// A pass for the key's user. The pass has grants but no role in the cluster.
     #[prost(message, optional, tag = "3")]
     pub pass: ::core::option::Option<Pass>,
-    /// Those of the pass.
+    /// The grants of `pass`.
     #[prost(message, optional, tag = "4")]
     pub grants: ::core::option::Option<Grants>,
 }
-/// Lets one new host in, within an hour. Answers authority.
+/// Creates an invitation with which one new host can join within an hour. The reply is `authority`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Invite {
-    /// BLAKE3 of the number that the new host will show.
+    /// BLAKE3 hash of the invitation number that the new host will present.
     #[prost(bytes = "bytes", tag = "1")]
     pub number_hash: ::prost::bytes::Bytes,
 }
-/// By what the hosts of a cluster are recognised: SHA-256 of the public key that their certificates are signed with.
+/// Identifies the hosts of a cluster: the SHA-256 hash of the public key that their certificates are signed
+/// with.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Authority {
     #[prost(bytes = "bytes", tag = "1")]
     pub key_hash: ::prost::bytes::Bytes,
 }
-/// A new host asks for the cluster secret. Anybody may ask, on this host or encrypted, and a number counts once.
+/// Sent by a new host to obtain the cluster secret. Any caller may send it over a local or encrypted
+/// connection. Each invitation number can be used once.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Join {
     #[prost(bytes = "bytes", tag = "1")]
@@ -8557,10 +8834,11 @@ pub struct JoinReply {
     #[prost(bytes = "bytes", tag = "1")]
     pub secret: ::prost::bytes::Bytes,
 }
-/// Closes the cluster for good. Answers registered.
+/// Closes the cluster permanently, so that callers must authenticate. The reply is `registered`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Close {}
-/// Which settings the registry has of these directories: at most `eggs_proto::settings::DIRECTORIES_MAX`.
+/// Returns the settings that the registry stores for these directories. At most
+/// `eggs_proto::settings::DIRECTORIES_MAX` directories.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FindSettings {
     #[prost(fixed64, repeated, tag = "1")]
@@ -8568,10 +8846,10 @@ pub struct FindSettings {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FoundSettings {
-    /// Only those that have some.
+    /// Only the directories that have settings.
     #[prost(message, repeated, tag = "1")]
     pub directories: ::prost::alloc::vec::Vec<RegisteredSettings>,
-    /// An unfinished handover names one of the directories, so settings may be on their way there.
+    /// An unfinished handover involves one of the directories, so settings may be about to move there.
     #[prost(bool, tag = "2")]
     pub is_changing: bool,
 }
@@ -8579,7 +8857,7 @@ pub struct FoundSettings {
 pub struct RegisteredSettings {
     #[prost(fixed64, tag = "1")]
     pub directory: u64,
-    /// Not 0: it has grants, and is the top of this area.
+    /// If not 0, the directory has grants and is the root of this area.
     #[prost(uint64, tag = "2")]
     pub area: u64,
     #[prost(bool, tag = "3")]
@@ -8590,37 +8868,40 @@ pub struct RegisteredSettings {
     pub has_access_key: bool,
     #[prost(bool, tag = "6")]
     pub has_mount: bool,
-    /// A link shows it, or a file in it, as it is at each visit.
+    /// A share link shows the current state of the directory, or of a file in it.
     #[prost(bool, tag = "510")]
     pub has_share_link: bool,
 }
-/// One tree takes the place of another, with all that is set on its directories. The janitor does that for a user.
+/// Replaces one tree with another and transfers all settings of its directories. The janitor does this on
+/// behalf of a user.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Handover {
-    /// Set by the registry: when it was added.
+    /// Identifies the handover. The registry sets it to the time at which the handover was added.
     #[prost(fixed64, tag = "1")]
     pub id: u64,
     #[prost(message, optional, tag = "2")]
     pub old: ::core::option::Option<NamedDirectory>,
     #[prost(message, optional, tag = "3")]
     pub new: ::core::option::Option<NamedDirectory>,
-    /// Empty: the two names are exchanged. Otherwise `new` is a copy of `old`, and is renamed to this.
+    /// If empty, the two names are exchanged. Otherwise `new` is a copy of `old`, and is renamed to this name.
     #[prost(bytes = "bytes", tag = "4")]
     pub renamed_to: ::prost::bytes::Bytes,
-    /// Of `old`, for people.
+    /// The path of `old`, for display.
     #[prost(bytes = "bytes", tag = "5")]
     pub path: ::prost::bytes::Bytes,
-    /// Set by the registry: the sender, and its rights. Its role in the cluster is a grant on area 0.
+    /// The sender and its grants, set by the registry. The sender's role in the cluster appears as a grant on
+    /// area 0.
     #[prost(string, tag = "6")]
     pub user: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "7")]
     pub grants: ::prost::alloc::vec::Vec<Grant>,
     #[prost(enumeration = "HandoverState", tag = "8")]
     pub state: i32,
-    /// Why one that is done has changed nothing.
+    /// Why a finished handover changed nothing.
     #[prost(message, optional, tag = "9")]
     pub refusal: ::core::option::Option<HandoverRefusal>,
-    /// Of one that is running: what janitors may have set in the new tree. Each report adds to it.
+    /// For a running handover, the policies that janitors may have set in the new tree. Each report adds to the
+    /// list.
     #[prost(message, repeated, tag = "10")]
     pub copied: ::prost::alloc::vec::Vec<CopiedPolicies>,
 }
@@ -8628,7 +8909,8 @@ pub struct Handover {
 pub struct CopiedPolicies {
     #[prost(fixed64, tag = "1")]
     pub directory: u64,
-    /// From bit 0: span, block, stripe, keep, versions, daily, weekly, share, cloud, local, spill, quota, locked.
+    /// Bit set of policies, starting at bit 0: span, block, stripe, keep, versions, daily, weekly, share, cloud,
+    /// local, spill, quota, locked.
     #[prost(uint32, tag = "2")]
     pub policies: u32,
 }
@@ -8662,13 +8944,13 @@ pub mod change_handover {
     pub enum Change {
         #[prost(message, tag = "1")]
         Add(super::Handover),
-        /// Of its sender: `id`. One that is running stays.
+        /// Sent by the handover's creator to remove it. Only `id` is used. A running handover is not removed.
         #[prost(message, tag = "2")]
         Remove(super::Handover),
-        /// Of the janitor: `id`, `state` and `refusal`.
+        /// Sent by the janitor to report progress in `id`, `state` and `refusal`.
         #[prost(message, tag = "3")]
         Report(super::Handover),
-        /// Of the janitor: the registry's settings of these directories go to their successors.
+        /// Sent by the janitor to move the registry's settings for these directories to their successors.
         #[prost(message, tag = "4")]
         Rebind(super::Successors),
     }
@@ -8687,23 +8969,23 @@ pub struct Successor {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListHandovers {
-    /// 0, for the janitor: all that are not done.
+    /// The handover to return. The janitor sends 0 to list all unfinished handovers.
     #[prost(fixed64, tag = "1")]
     pub id: u64,
-    /// Set by the registry: the sender, who sees only its own.
+    /// The sender, who sees only its own handovers. Set by the registry.
     #[prost(string, tag = "2")]
     pub user: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Handovers {
-    /// The oldest first.
+    /// Sorted oldest first.
     #[prost(message, repeated, tag = "1")]
     pub handovers: ::prost::alloc::vec::Vec<Handover>,
-    /// Of a list.
+    /// Whether a janitor is running. Only set in the reply to `ListHandovers`.
     #[prost(bool, tag = "2")]
     pub has_janitor: bool,
 }
-/// The uid and gid of the files that a user makes.
+/// The uid and gid of the files that a user creates.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Owner {
     #[prost(uint32, tag = "1")]
@@ -8711,110 +8993,113 @@ pub struct Owner {
     #[prost(uint32, tag = "2")]
     pub gid: u32,
 }
-/// What the janitor has found out about quotas and parity.
+/// The janitor's findings about quotas and parity.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LimitsReport {
     /// Quotas that are at least 90 % full.
     #[prost(message, optional, tag = "1")]
     pub nearly_full: ::core::option::Option<CountedPaths>,
-    /// While there are spans without parity: the directories whose own policies ask for that.
+    /// The directories whose own policies ask for no parity. Only reported while spans without parity exist.
     #[prost(message, optional, tag = "2")]
     pub without_parity: ::core::option::Option<CountedPaths>,
 }
-/// Changes what is set here, and keeps the login. Answers registered. From level 4 on.
+/// Changes the given properties of a user, and keeps the login. The reply is `registered`. Requires level 4.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetUser {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "2")]
     pub owner: ::core::option::Option<Owner>,
-    /// 0: never. A user that has expired is let in again.
+    /// When the user expires, or 0 for never. Setting this readmits a user that has expired.
     #[prost(fixed64, optional, tag = "3")]
     pub expires_at: ::core::option::Option<u64>,
-    /// Without `owner`: the user has no uid and gid any more.
+    /// Removes the user's uid and gid, unless `owner` is set.
     #[prost(bool, tag = "4")]
     pub clears_owner: bool,
 }
-/// Of a daemon that acts for a user. Answers pass, unless the user was removed, has expired, or has a new login.
+/// Sent by a daemon that acts on behalf of a user. The reply is `pass`, unless the user was removed, has
+/// expired, or has a new login.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PassOf {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// As in UserRow.
+    /// See `UserRow.id`.
     #[prost(uint64, tag = "2")]
     pub id: u64,
 }
-/// Its members have its grants.
+/// A group of users. Every member has the group's grants.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UserGroup {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// By name. Not stored here: the rows of users name their groups.
+    /// The members, sorted by name. Not stored with the group, because each user's row lists the user's groups.
     #[prost(string, repeated, tag = "2")]
     pub members: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(message, repeated, tag = "3")]
     pub grants: ::prost::alloc::vec::Vec<Grant>,
 }
-/// Makes, changes or deletes a group. Answers registered. From level 4 on.
+/// Creates, changes or deletes a group. The reply is `registered`. Requires level 4.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChangeUserGroup {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Users that join it, and users that leave it. Without any that leave, the group is made if it is missing.
+    /// Users to add to and remove from the group. A missing group is created if `remove` is empty.
     #[prost(string, repeated, tag = "2")]
     pub add: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "3")]
     pub remove: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Its grants end with it.
+    /// Deletes the group together with its grants.
     #[prost(bool, tag = "4")]
     pub deletes: bool,
 }
-/// Answers user_groups.
+/// Lists the user groups. The reply is `user_groups`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListUserGroups {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UserGroups {
-    /// By name.
+    /// Sorted by name.
     #[prost(message, repeated, tag = "1")]
     pub groups: ::prost::alloc::vec::Vec<UserGroup>,
 }
-/// Of the leaders of shards and of the coordinator, from level 4 on: what they need to hold quotas.
+/// Sent by the leaders of shards and of the coordinator to get the information and credit that they need to
+/// enforce quotas. Requires level 4.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TakeCredit {
-    /// The clock of the sender.
+    /// The current time on the sender's clock.
     #[prost(fixed64, tag = "1")]
     pub now: u64,
-    /// The answer about `directories`, and any refusal of credit, must rest on what was read after this instant.
+    /// The reply for `directories`, and any denial of credit, must be based on data that was read after this
+    /// instant.
     #[prost(fixed64, tag = "2")]
     pub since: u64,
-    /// Asks for the quotas at and above each.
+    /// Asks for the quotas at and above each of these directories.
     #[prost(fixed64, repeated, tag = "3")]
     pub directories: ::prost::alloc::vec::Vec<u64>,
     #[prost(message, repeated, tag = "4")]
     pub measures: ::prost::alloc::vec::Vec<Measure>,
-    /// All of them are granted, or none.
+    /// The requested credit. Either all entries are granted, or none.
     #[prost(message, repeated, tag = "5")]
     pub wanted: ::prost::alloc::vec::Vec<WantedCredit>,
     /// A quota exists, or is about to be set.
     #[prost(bool, tag = "6")]
     pub notes_quotas: bool,
-    /// Not 0: this lease has ended, and needs its reserves no longer.
+    /// If not 0, a lease that has ended and no longer needs its reserves.
     #[prost(fixed64, tag = "7")]
     pub ended_lease: u64,
 }
-/// Asks what an inode, with all below it, adds to a directory.
+/// Asks how much an inode, including everything below it, adds to the totals of a directory.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Measure {
     #[prost(fixed64, tag = "1")]
     pub inode: u64,
-    /// Not empty: `inode` is a directory, and the question is about what has this name there.
+    /// If not empty, `inode` is a directory, and its entry with this name is measured.
     #[prost(bytes = "bytes", tag = "2")]
     pub name: ::prost::bytes::Bytes,
 }
-/// What a sender would like to add below one quota.
+/// The amount that a sender wants to add below one quota.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WantedCredit {
-    /// As the sender knows it.
+    /// The quota as the sender has cached it.
     #[prost(message, optional, tag = "1")]
     pub quota: ::core::option::Option<Quota>,
     #[prost(message, optional, tag = "2")]
@@ -8822,10 +9107,10 @@ pub struct WantedCredit {
     /// The sender would also like some credit for later writes.
     #[prost(bool, tag = "3")]
     pub wants_spare: bool,
-    /// As in LinkEden.
+    /// See `LinkEden.is_of_upload`.
     #[prost(bool, tag = "4")]
     pub is_of_upload: bool,
-    /// Not 0: instead of `amount`, a reserve for the queue of this holder.
+    /// If not 0, requests a reserve for the queue of this lease's holder instead of `amount`.
     #[prost(fixed64, tag = "5")]
     pub lease: u64,
 }
@@ -8835,82 +9120,87 @@ pub struct QuotasAbove {
     #[prost(message, repeated, tag = "1")]
     pub quotas: ::prost::alloc::vec::Vec<Quota>,
 }
-/// A quota that has no room for what was wanted.
+/// A quota that has too little free space for the requested credit.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FullQuota {
     #[prost(message, optional, tag = "1")]
     pub quota: ::core::option::Option<Quota>,
-    /// The most that can be granted.
+    /// The largest amount that can be granted.
     #[prost(message, optional, tag = "2")]
     pub room: ::core::option::Option<Amount>,
 }
-/// If credit was wanted, and neither `until` nor `full` is set, the sender asks again.
+/// The reply to `TakeCredit`. If credit was requested and neither `until` nor `full` is set, the sender
+/// retries.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Credits {
-    /// One for each of `directories`, and for each of `measures`.
+    /// `above` has one entry for each of the request's `directories`, and `measured` has one for each of its
+    /// `measures`.
     #[prost(message, repeated, tag = "1")]
     pub above: ::prost::alloc::vec::Vec<QuotasAbove>,
     #[prost(message, repeated, tag = "2")]
     pub measured: ::prost::alloc::vec::Vec<Amount>,
-    /// Not 0: all is granted, for changes before this instant.
+    /// If not 0, all requested credit is granted, for changes made before this instant.
     #[prost(fixed64, tag = "3")]
     pub until: u64,
-    /// Then one for each of `wanted`.
+    /// If the credit is granted, the spare credit for each entry of `wanted`.
     #[prost(message, repeated, tag = "4")]
     pub spare: ::prost::alloc::vec::Vec<Amount>,
     #[prost(message, optional, tag = "5")]
     pub full: ::core::option::Option<FullQuota>,
 }
-/// Shows a file or a directory to whoever has its token (ADR 0079). As a request, it adds the link. Answers share_links.
+/// Gives anyone who has the link's token access to a file or directory (ADR 0079). Sent as a request, it adds
+/// the link, and the reply is `share_links`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ShareLink {
-    /// The first eight bytes of the hash.
+    /// The first eight bytes of `token_hash`.
     #[prost(fixed64, tag = "1")]
     pub id: u64,
-    /// BLAKE3 of the token. Answers lack it.
+    /// BLAKE3 hash of the token. Omitted in replies.
     #[prost(bytes = "bytes", tag = "2")]
     pub token_hash: ::prost::bytes::Bytes,
-    /// The maker, set by the registry. Empty: the local user, or the cluster secret.
+    /// The link's creator, set by the registry. Empty if the link was created by the local user or with the
+    /// cluster secret.
     #[prost(string, tag = "3")]
     pub user: ::prost::alloc::string::String,
-    /// As in UserRow, so the link ends when its maker gets a new login.
+    /// The creator's `UserRow.id`, so that the link is revoked when the creator gets a new login.
     #[prost(uint64, tag = "4")]
     pub user_id: u64,
-    /// The link shows this directory, or if there is a name, the file of that name in it.
+    /// The directory that the link shows. If `name` is set, the link shows the file with that name in the
+    /// directory.
     #[prost(fixed64, tag = "5")]
     pub directory: u64,
     #[prost(bytes = "bytes", tag = "6")]
     pub name: ::prost::bytes::Bytes,
-    /// The instant that it shows. 0: always the present.
+    /// The instant that the link shows, or 0 to always show the current state.
     #[prost(fixed64, tag = "7")]
     pub at: u64,
     /// Set by the registry.
     #[prost(fixed64, tag = "8")]
     pub made_at: u64,
-    /// In the future, and within 366 days.
+    /// When the link expires. Must be in the future, and within 366 days.
     #[prost(fixed64, tag = "9")]
     pub expires_at: u64,
-    /// As it was when the link was made, for people.
+    /// The path when the link was created, for display.
     #[prost(bytes = "bytes", tag = "10")]
     pub path: ::prost::bytes::Bytes,
 }
-/// Answers registered.
+/// Removes a share link. The reply is `registered`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemoveShareLink {
     #[prost(fixed64, tag = "1")]
     pub id: u64,
-    /// Set by the registry: only a link of this user. Empty: any link.
+    /// Restricts the request to this user's links. Empty allows any link. Set by the registry.
     #[prost(string, tag = "2")]
     pub user: ::prost::alloc::string::String,
 }
-/// Answers share_links.
+/// Lists share links. The reply is `share_links`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListShareLinks {
-    /// As in RemoveShareLink.
+    /// See `RemoveShareLink.user`.
     #[prost(string, tag = "1")]
     pub user: ::prost::alloc::string::String,
 }
-/// For daemons. Answers share_links, with the link and a pass.
+/// Sent by daemons to resolve a share link. The reply is `share_links`, with the link and a pass.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OpenShareLink {
     #[prost(bytes = "bytes", tag = "1")]
@@ -8918,48 +9208,51 @@ pub struct OpenShareLink {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ShareLinks {
-    /// The oldest first.
+    /// Sorted oldest first.
     #[prost(message, repeated, tag = "1")]
     pub links: ::prost::alloc::vec::Vec<ShareLink>,
-    /// In the answer to OpenShareLink: the maker's present pass, lowered to that of a reader.
+    /// In the reply to `OpenShareLink`, the current pass of the link's creator, reduced to read-only rights.
     #[prost(message, optional, tag = "2")]
     pub pass: ::core::option::Option<Pass>,
 }
-/// How many drives the files without a policy `span` should be able to lose.
+/// Sets how many drive losses the files without a `span` policy should survive.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetLosses {
-    /// Absent: it follows the number of drives.
+    /// If absent, the value is derived from the number of drives.
     #[prost(uint32, optional, tag = "1")]
     pub losses: ::core::option::Option<u32>,
 }
-/// How spans are stored where no policy says so.
+/// The layouts of spans for which no policy specifies a layout.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Layouts {
-    /// As in SetLosses.
+    /// See `SetLosses.losses`.
     #[prost(uint32, optional, tag = "1")]
     pub losses: ::core::option::Option<u32>,
     #[prost(message, optional, tag = "2")]
     pub any_class: ::core::option::Option<UsualLayouts>,
-    /// Where a policy names the class.
+    /// The layouts used when a policy names a storage class.
     #[prost(message, repeated, tag = "3")]
     pub classes: ::prost::alloc::vec::Vec<UsualLayouts>,
-    /// Level 6. A pool without a target takes the default for its number of drives.
+    /// Level 6: the redundancy targets of the pools. A pool without a target uses the default for its number of
+    /// drives.
     #[prost(message, repeated, tag = "700")]
     pub targets: ::prost::alloc::vec::Vec<PoolTarget>,
 }
-/// The layouts while all drives are there and have room. Absent: there are no disks.
+/// The layouts used while all drives are online and have free space. The layouts are absent if there are no
+/// disks.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UsualLayouts {
     #[prost(message, optional, tag = "1")]
     pub small: ::core::option::Option<SpanLayout>,
     #[prost(message, optional, tag = "2")]
     pub large: ::core::option::Option<SpanLayout>,
-    /// Of one class.
+    /// Number of disks, if the layouts are for one storage class.
     #[prost(uint32, tag = "3")]
     pub disks: u32,
 }
-/// An entry for each row of the map. 0: the row is in the answer. Otherwise it is the asker's row at that place, and this is its
-/// `last_seen`.
+/// Describes an incremental map, with one entry for each row of the full map. An entry of 0 means that the row
+/// is in the reply. Otherwise the caller reuses its cached row at that position, and the entry is the row's
+/// new `last_seen`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct KeptRows {
     #[prost(fixed64, repeated, tag = "1")]
@@ -8969,26 +9262,28 @@ pub struct KeptRows {
     #[prost(fixed64, repeated, tag = "3")]
     pub block_services: ::prost::alloc::vec::Vec<u64>,
 }
-/// What the fitted spans on a pool of disks should survive (ADR 0090).
+/// The failures that the fitted spans on a pool of disks should survive (ADR 0090).
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PoolTarget {
-    /// 0: flash and hard disks together.
+    /// The pool's storage class, or 0 for flash and hard disks together.
     #[prost(uint32, tag = "1")]
     pub storage_class: u32,
-    /// The number of drives. SetLosses overrides it.
+    /// Number of drive losses to survive. `SetLosses` overrides this value.
     #[prost(uint32, tag = "2")]
     pub losses: u32,
-    /// The number before an admin took drives away. It applies again when they return or are replaced.
+    /// The value of `losses` before an admin removed drives. Applies again when the drives return or are
+    /// replaced.
     #[prost(uint32, tag = "3")]
     pub former_losses: u32,
-    /// Spans need not survive a failure domain, because that would have cost space when the third domain came.
+    /// Spans need not survive the loss of a failure domain, because that would have cost space when the third
+    /// domain was added.
     #[prost(bool, tag = "4")]
     pub ignores_domains: bool,
 }
-/// Shows whether a disk is an older copy of itself (ADR 0090).
+/// A counter that reveals whether a disk has been rolled back to an older state (ADR 0090).
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DiskCounter {
-    /// Random each time the disk is opened.
+    /// Random id chosen each time the disk is opened.
     #[prost(fixed64, tag = "1")]
     pub opening: u64,
     /// The counter when the disk was opened.
@@ -8998,34 +9293,34 @@ pub struct DiskCounter {
     #[prost(fixed64, tag = "3")]
     pub value: u64,
 }
-/// Starts a scrub of each of these disks, or records how far a janitor is with the scrub of one.
+/// Starts a scrub of each of these disks, or records a janitor's progress in scrubbing one disk.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ScrubDisks {
     #[prost(fixed64, repeated, tag = "1")]
     pub block_services: ::prost::alloc::vec::Vec<u64>,
-    /// Only from a janitor. It is ignored if the disk has another scrub by now.
+    /// Only sent by a janitor. Ignored if another scrub of the disk has started in the meantime.
     #[prost(message, optional, tag = "2")]
     pub progress: ::core::option::Option<DiskScrub>,
 }
 /// A check of all blocks that files have on one disk.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DiskScrub {
-    /// This also identifies the scrub.
+    /// When the scrub started. Also identifies the scrub.
     #[prost(fixed64, tag = "1")]
     pub started_at: u64,
     #[prost(enumeration = "ScrubReason", tag = "2")]
     pub reason: i32,
-    /// The blocks of this many shards are checked, and those of the next shard up to this file.
+    /// Number of shards whose blocks have been checked. The next shard has been checked up to `after_file`.
     #[prost(uint32, tag = "3")]
     pub shards_checked: u32,
     #[prost(fixed64, tag = "4")]
     pub after_file: u64,
-    /// The blocks that no file needs are erased for this many shards.
+    /// Number of shards whose unreferenced blocks have been erased.
     #[prost(uint32, tag = "5")]
     pub shards_swept: u32,
 }
-/// What a store holds: one data directory of a daemon. Its id is made with the directory; an empty disk in
-/// the place of an old one is another store.
+/// The kind of data in a store, which is one data directory of a daemon. A store's id is generated when the
+/// directory is created, so an empty disk that replaces an old disk is a different store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum StoreKind {
@@ -9058,15 +9353,15 @@ impl StoreKind {
         }
     }
 }
-/// What a bucket does with the blocks that were erased.
+/// Whether a cloud bucket frees the space of erased blocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum ErasedBlocks {
     /// No old versions were seen, or a lifecycle rule expires them.
     Freed = 0,
-    /// It has versioning, and its lifecycle rules or its versions cannot be read.
+    /// The bucket has versioning enabled, and its lifecycle rules or its versions cannot be read.
     PerhapsKept = 1,
-    /// It has them as old versions, which no rule expires.
+    /// The bucket keeps erased blocks as old versions, and no lifecycle rule expires them.
     Kept = 2,
 }
 impl ErasedBlocks {
@@ -9094,11 +9389,11 @@ impl ErasedBlocks {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum RepairHold {
-    /// Repair begins by itself.
+    /// Repair will start automatically.
     None = 0,
-    /// More disks are away than the janitor may give up by itself.
+    /// More disks are offline than the janitor may write off automatically.
     TooMany = 1,
-    /// The janitor's settings leave giving up disks to people.
+    /// The janitor is configured so that only an admin writes off disks.
     Manual = 2,
     /// No span could be rebuilt on the remaining drives.
     NothingToRebuild = 3,
@@ -9160,17 +9455,18 @@ impl BadBlockKind {
 #[repr(i32)]
 pub enum JanitorTaskKind {
     JanitorTaskUnspecified = 0,
-    /// Blocks that are lost, damaged, or on disks that are to be emptied.
+    /// Rebuilding blocks that are lost, damaged, or on disks that are being emptied.
     JanitorTaskRepair = 1,
     JanitorTaskScrub = 2,
     JanitorTaskRebalance = 3,
-    /// Erasing what nobody needs any more.
+    /// Erasing blocks that are no longer needed.
     JanitorTaskGarbage = 4,
     JanitorTaskRestripe = 5,
-    /// Spans two of whose blocks share a disk or a failure domain: spans_done of spans_total are not so, and bytes_total less
-    /// bytes_done is what can be moved.
+    /// Spreading spans in which two blocks share a disk or a failure domain. `spans_done` of `spans_total` spans
+    /// are fully spread, and `bytes_total` minus `bytes_done` is the amount that can be moved.
     JanitorTaskSpread = 6,
-    /// Collecting what no policy and no snapshot keeps any more: spans_done of spans_total entries are gone, and their bytes.
+    /// Collecting history that no policy or snapshot keeps any more. `spans_done` of `spans_total` count the
+    /// removed entries, and the byte fields count their bytes.
     JanitorTaskCollect = 7,
     /// Copying spans to buckets, and dropping them from disks.
     JanitorTaskTier = 8,
@@ -9209,7 +9505,8 @@ impl JanitorTaskKind {
         }
     }
 }
-/// After locks were broken, a client searches all files for the latest date. That replaces the registry's, unless a later one was asked for meanwhile.
+/// Steps of the search in which a client, after locks were broken, scans all files for the latest lock date.
+/// The result replaces the registry's date, unless a later date was requested in the meantime.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum LockSearch {
@@ -9243,7 +9540,7 @@ impl LockSearch {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum ExportOutcome {
-    /// It has failed if there is a problem.
+    /// No outcome was recorded. The round failed if `Export.problem` is set.
     Unspecified = 0,
     Finished = 1,
     /// The directory was removed, so the round has left the bucket alone.
@@ -9283,10 +9580,10 @@ impl ExportOutcome {
 #[repr(i32)]
 pub enum AreaState {
     Unspecified = 0,
-    /// The janitor adds its number to the rows of the tree.
+    /// The janitor is adding the area's number to the rows of the tree.
     Marking = 1,
     Marked = 2,
-    /// Its last grant has ended, and the janitor removes its number from the rows.
+    /// The area's last grant has ended, and the janitor is removing the area's number from the rows.
     Clearing = 3,
 }
 impl AreaState {
@@ -9317,7 +9614,7 @@ impl AreaState {
 #[repr(i32)]
 pub enum HandoverState {
     HandoverWaiting = 0,
-    /// The janitor has checked it. It cannot be withdrawn any more.
+    /// The janitor has checked the handover, which can no longer be withdrawn.
     HandoverRunning = 1,
     HandoverDone = 2,
 }
@@ -9343,7 +9640,7 @@ impl HandoverState {
         }
     }
 }
-/// A scrub that replaces another keeps the higher reason.
+/// Why a disk is scrubbed. A scrub that replaces another keeps the higher-numbered reason.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum ScrubReason {
@@ -9352,7 +9649,7 @@ pub enum ScrubReason {
     Returned = 1,
     /// The disk had more bad blocks than the registry records.
     Damaged = 2,
-    /// The disk is an older copy of itself.
+    /// The disk has been rolled back to an older state.
     WentBack = 3,
 }
 impl ScrubReason {
@@ -9845,7 +10142,8 @@ pub struct BlockRange {
     pub offset: u32,
     #[prost(uint32, tag = "4")]
     pub length: u32,
-    /// The range lies in a cell of this size, and the asker wants `FetchedRange.rest`. Hosts of 0.2.0 ignore this.
+    /// The range lies in a cell of this size, and the asker wants `FetchedRange.rest`. Hosts of 0.2.0 ignore
+    /// this.
     #[prost(uint32, tag = "5")]
     pub cell_size: u32,
 }
@@ -9880,7 +10178,8 @@ pub mod fetched_range {
         Data(::prost::bytes::Bytes),
     }
 }
-/// CRC-32 of what the cell has before a range and after it. With that of the range, they give the CRC that the metadata has.
+/// CRC-32 of what the cell has before a range and after it. With that of the range, they give the CRC that the
+/// metadata has.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RestOfCell {
     #[prost(fixed32, tag = "1")]
@@ -10057,7 +10356,8 @@ pub struct BlockStatsReply {
     pub error: ::core::option::Option<Error>,
     #[prost(message, repeated, tag = "3")]
     pub block_services: ::prost::alloc::vec::Vec<BlockServiceStats>,
-    /// What users and janitors have asked this daemon to read and write since it started. A short request counts as 64 KiB.
+    /// What users and janitors have asked this daemon to read and write since it started. A short request counts
+    /// as 64 KiB.
     #[prost(uint64, tag = "634")]
     pub users_bytes: u64,
     #[prost(uint64, tag = "635")]
@@ -11372,10 +11672,10 @@ pub mod block_calls_server {
 /// One normal entry of a group's log.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LogEntry {
-    /// Proposer's clock; clamped to the group's own when applied.
+    /// The proposer's time. Clamped to the group's own clock when the entry is applied.
     #[prost(fixed64, tag = "1")]
     pub time: u64,
-    /// 0: not exactly-once.
+    /// Session for exactly-once execution, or 0 if the command is not deduplicated.
     #[prost(fixed64, tag = "2")]
     pub session: u64,
     #[prost(uint64, tag = "3")]
@@ -11391,10 +11691,10 @@ pub struct ShardCommand {
     /// The login of the caller in a closed cluster. Ignored below level 3.
     #[prost(string, tag = "180")]
     pub by: ::prost::alloc::string::String,
-    /// Set if the caller may do only what this allows.
+    /// If set, limits what the caller may do.
     #[prost(message, optional, tag = "200")]
     pub reach: ::core::option::Option<Reach>,
-    /// Level 5: the date by which deadlines end, if the instant of the entry is ahead of it.
+    /// Level 5: the date against which deadlines expire, if the entry's instant is ahead of that date.
     #[prost(fixed64, tag = "620")]
     pub date: u64,
 }
@@ -11402,37 +11702,40 @@ pub struct ShardCommand {
 pub struct ChosenOp {
     #[prost(message, optional, tag = "1")]
     pub op: ::core::option::Option<WriteOp>,
-    /// What the leader chose for it.
+    /// The cookie that the leader chose for the operation.
     #[prost(fixed64, tag = "2")]
     pub cookie: u64,
     /// Block services for the blocks the op places, in order of their index list.
     #[prost(fixed64, repeated, tag = "3")]
     pub block_services: ::prost::alloc::vec::Vec<u64>,
-    /// The leader refused it already (a ShardErrorCode): apply answers this.
+    /// Set if the leader has already rejected the operation (with a `ShardErrorCode`). Applying the operation
+    /// returns this error.
     #[prost(message, optional, tag = "4")]
     pub refused: ::core::option::Option<Error>,
-    /// The blocks of the certified span whose proofs the leader has verified, in order: the span may
-    /// have changed between choosing and applying.
+    /// The blocks of the certified span whose proofs the leader has verified, in order. Needed because the span
+    /// may change between the leader's check and the time the entry is applied.
     #[prost(fixed64, repeated, tag = "5")]
     pub proven_blocks: ::prost::alloc::vec::Vec<u64>,
-    /// Blocks of the span share a failure domain: there was no choice.
+    /// Some blocks of the span share a failure domain, because no better placement was available.
     #[prost(bool, tag = "6")]
     pub under_spread: bool,
-    /// From level 3 on: the leader's map has other disks or failure domains than the shard knows. It takes them in unless `op` is refused.
+    /// Since level 3: set if the disks or failure domains in the leader's map differ from the ones that the
+    /// shard has stored. The shard adopts them unless `op` is rejected.
     #[prost(message, optional, tag = "7")]
     pub domains: ::core::option::Option<DiskDomains>,
-    /// From the Write.
+    /// `token` and `queued` are copied from the `Write`.
     #[prost(fixed64, tag = "150")]
     pub token: u64,
     #[prost(message, optional, tag = "151")]
     pub queued: ::core::option::Option<Queued>,
-    /// From level 4 on.
+    /// Requires level 4.
     #[prost(message, optional, tag = "152")]
     pub unchanged: ::core::option::Option<Unchanged>,
-    /// From level 4 on: what the leader has relied on when it charged quotas. Apply answers Busy if that no longer holds.
+    /// Since level 4: the assumptions under which the leader charged quotas. Applying the operation returns
+    /// `Busy` if they no longer hold.
     #[prost(message, optional, tag = "450")]
     pub assumed: ::core::option::Option<Assumed>,
-    /// From level 4 on, of LinkEden: the least parity that the quotas allow.
+    /// Since level 4, for `LinkEden`: the minimum parity that the quotas allow.
     #[prost(uint32, tag = "431")]
     pub parity_min: u32,
     /// Level 5: see `PlacedBlock.instead`.
@@ -11467,15 +11770,16 @@ pub struct BeginTransaction {
     /// The shard chosen for a new directory.
     #[prost(uint32, tag = "4")]
     pub shard: u32,
-    /// Who asked: a repeated call of the session's last one gets the same transaction.
+    /// Identifies the caller. A retry of the session's last call gets the same transaction.
     #[prost(fixed64, tag = "5")]
     pub session: u64,
     #[prost(uint64, tag = "6")]
     pub sequence: u64,
-    /// As in ShardCommand; empty below level 3.
+    /// See `ShardCommand.by`. Empty below level 3.
     #[prost(string, tag = "180")]
     pub by: ::prost::alloc::string::String,
-    /// The areas of its directories when it began. New directories get them, and a step in a directory that has others is refused.
+    /// The areas of the transaction's directories when it began. New directories get these areas, and a step in
+    /// a directory with different areas is rejected.
     #[prost(uint64, repeated, tag = "200")]
     pub areas: ::prost::alloc::vec::Vec<u64>,
     #[prost(oneof = "begin_transaction::Op", tags = "1, 2, 3, 20, 21, 40, 41")]
@@ -11504,13 +11808,13 @@ pub mod begin_transaction {
 /// The reply to a CrossdirCommand.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TransactionAccepted {
-    /// What a BeginTransaction became.
+    /// The transaction that a `BeginTransaction` started.
     #[prost(fixed64, tag = "1")]
     pub transaction: u64,
-    /// A CrossdirErrorCode; nothing was begun.
+    /// A `CrossdirErrorCode`. If set, no transaction was started.
     #[prost(message, optional, tag = "2")]
     pub error: ::core::option::Option<Error>,
-    /// The number a TakeOver gave.
+    /// The driver number that a `TakeOver` assigned.
     #[prost(uint64, tag = "3")]
     pub driver: u64,
 }
@@ -11518,7 +11822,7 @@ pub struct TransactionAccepted {
 pub struct FinishTransactions {
     #[prost(message, repeated, tag = "1")]
     pub transactions: ::prost::alloc::vec::Vec<FinishedTransaction>,
-    /// Whose word it is: only the newest driver's counts.
+    /// Number of the driver that reports these results. Only reports from the newest driver are accepted.
     #[prost(uint64, tag = "2")]
     pub driver: u64,
 }
@@ -11529,10 +11833,10 @@ pub struct FinishedTransaction {
     #[prost(message, optional, tag = "2")]
     pub reply: ::core::option::Option<CrossdirReply>,
 }
-/// There is a new driver, with the next number: of those before it nothing is recorded any more.
+/// Registers a new driver with the next number. Reports from earlier drivers are no longer recorded.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TakeOver {}
-/// These moves of directories make no loop: they may go on.
+/// Records that these directory moves do not create a cycle and may proceed.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ClearMoves {
     #[prost(uint64, tag = "1")]
@@ -11540,7 +11844,7 @@ pub struct ClearMoves {
     #[prost(fixed64, repeated, tag = "2")]
     pub transactions: ::prost::alloc::vec::Vec<u64>,
 }
-/// The shards have forgotten these.
+/// Retires transactions that the shards have forgotten.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RetireTransactions {
     #[prost(fixed64, repeated, tag = "1")]
@@ -11548,10 +11852,10 @@ pub struct RetireTransactions {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RegistryCommand {
-    /// Who has asked for the command. It is stored if the command succeeds. From level 3 on.
+    /// Audit entry that names who requested the command. Stored if the command succeeds. Since level 3.
     #[prost(message, optional, tag = "192")]
     pub audit: ::core::option::Option<AuditEntry>,
-    /// Level 5: the date by which deadlines end, if the instant of the entry is ahead of it.
+    /// Level 5: the date against which deadlines expire, if the entry's instant is ahead of that date.
     #[prost(fixed64, tag = "620")]
     pub date: u64,
     #[prost(
@@ -11596,7 +11900,8 @@ pub mod registry_command {
         RemoveUser(super::RemoveUser),
         #[prost(message, tag = "18")]
         Invite(super::Invite),
-        /// The registry sends the secret once this is applied, and has said whether the number was good.
+        /// The registry sends the cluster secret only after this command has been applied and has found the
+        /// invitation number valid.
         #[prost(message, tag = "19")]
         Join(super::Join),
         #[prost(message, tag = "20")]
@@ -11609,7 +11914,7 @@ pub mod registry_command {
         SetRole(super::SetRole),
         #[prost(message, tag = "190")]
         RecordHistory(super::RecordHistory),
-        /// It changes nothing: `audit` has its words.
+        /// Changes no state by itself. The text of the change is in `audit`.
         #[prost(message, tag = "191")]
         NoteChange(super::NoteChange),
         #[prost(message, tag = "200")]
@@ -11631,16 +11936,16 @@ pub mod registry_command {
         RenewUser(super::RenewUser),
         #[prost(message, tag = "301")]
         RaiseReplicas(super::RaiseReplicas),
-        /// Level 4: leaves out numbers of users, areas and jobs. A restore also leaves out epochs.
+        /// Level 4: skips a range of user, area and job numbers. A restore also skips epochs.
         #[prost(message, tag = "302")]
         SkipNumbers(super::SkipNumbers),
-        /// From level 4 on: sets `has_quotas`.
+        /// Sets `has_quotas`. Requires level 4.
         #[prost(bool, tag = "450")]
         NoteQuotas(bool),
-        /// Level 4, as all that follow.
+        /// This command and the following ones require level 4.
         #[prost(message, tag = "430")]
         SetUser(super::SetUser),
-        /// Shuts out the users whose time is over.
+        /// Locks out the users whose logins have expired.
         #[prost(bool, tag = "431")]
         ExpireUsers(bool),
         #[prost(message, tag = "432")]
@@ -11649,7 +11954,7 @@ pub mod registry_command {
         AddShareLink(super::ShareLink),
         #[prost(message, tag = "434")]
         RemoveShareLink(super::RemoveShareLink),
-        /// Only the numbers and the ways count.
+        /// Only the `number` and `way` of each area are used.
         #[prost(message, tag = "435")]
         SetWays(super::AreaList),
         /// Raises RegistryMetaRow.objects_locked_until to this instant.
@@ -11661,17 +11966,17 @@ pub mod registry_command {
         /// Level 5.
         #[prost(message, tag = "600")]
         SetLosses(super::SetLosses),
-        /// The hosts' clocks are right, and show this date.
+        /// Confirms that the hosts' clocks are correct, and gives the date that they show.
         #[prost(fixed64, tag = "610")]
         ConfirmClock(u64),
         #[prost(message, tag = "638")]
         FollowClock(super::FollowClock),
         #[prost(message, tag = "611")]
         NoteBirthmarks(super::Birthmarks),
-        /// True: a new reign begins. False: the last one goes on.
+        /// True starts a new leader epoch (`Reign`). False extends the last one.
         #[prost(bool, tag = "612")]
         NoteReign(bool),
-        /// Level 6, as all that follow.
+        /// This command and the following ones require level 6.
         #[prost(message, tag = "700")]
         ScrubDisks(super::ScrubDisks),
         #[prost(message, tag = "701")]
@@ -11680,10 +11985,10 @@ pub mod registry_command {
         UpdateDamage(super::ListBadBlocks),
     }
 }
-/// Ends the passes of the oldest epoch.
+/// Advances the epoch, which expires the passes (access tokens) of the oldest valid epoch.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RaiseEpoch {
-    /// The new one. If the present epoch is not lower, this changes nothing.
+    /// The new epoch. The command has no effect unless the current epoch is lower.
     #[prost(uint64, tag = "1")]
     pub epoch: u64,
     /// Level 4: the users that got a pass in the last epoch. Only `name` and `used_at` are set.
@@ -11699,24 +12004,26 @@ pub struct PutJobProgress {
 pub struct FoundCluster {
     #[prost(bytes = "bytes", tag = "1")]
     pub cluster_id: ::prost::bytes::Bytes,
-    /// 1, 3 or 5.
+    /// Number of replicas per group: 1, 3 or 5.
     #[prost(uint32, tag = "2")]
     pub replicas: u32,
-    /// What its founder can apply: a new cluster has no store below that.
+    /// The feature level that the founding store supports. No store of the new cluster is below this level.
     #[prost(uint32, tag = "3")]
     pub level: u32,
-    /// How long the past is kept unless a policy says otherwise: what the root directory begins with. 0: no policy, as in
-    /// clusters that were founded before.
+    /// The root directory's initial policy for how long history is kept, which applies unless another policy
+    /// overrides it. 0 means no policy, as in clusters founded by earlier versions.
     #[prost(uint64, tag = "4")]
     pub keep_ns: u64,
-    /// How long everything stays after its death, whatever policies say; 0: `eggs_proto::limits::GRACE`.
+    /// How long everything is kept after its deletion, regardless of policies. 0 means
+    /// `eggs_proto::limits::GRACE`.
     #[prost(uint64, tag = "5")]
     pub grace_ns: u64,
-    /// It is closed from the start.
+    /// The cluster is closed (requires authentication) from the start.
     #[prost(bool, tag = "6")]
     pub closed: bool,
 }
-/// Every store can apply this, and none that cannot is taken from here on.
+/// Raises the cluster's feature level. Every store supports the new level, and stores that do not are rejected
+/// from now on.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RaiseLevel {
     #[prost(uint32, tag = "1")]
@@ -11730,20 +12037,20 @@ pub struct PutBlockServices {
     pub failure_domain: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "3")]
     pub block_services: ::prost::alloc::vec::Vec<BlockServiceReport>,
-    /// As in RegisterBlockServices. Rows keep it from level 3 on.
+    /// See `RegisterBlockServices.host`. Stored in the rows since level 3.
     #[prost(string, tag = "4")]
     pub host: ::prost::alloc::string::String,
-    /// Level 6: as in RegisterBlockServices.
+    /// Level 6: see `RegisterBlockServices.boot`.
     #[prost(fixed64, tag = "700")]
     pub boot: u64,
-    /// Level 6: the process also serves a disk that an earlier start has registered.
+    /// Level 6: the process also serves a disk that was registered before the process restarted.
     #[prost(bool, tag = "701")]
     pub is_restarted: bool,
-    /// Level 6: the disks that are older copies of themselves.
+    /// Level 6: the disks that have been rolled back to an older state.
     #[prost(fixed64, repeated, tag = "702")]
     pub went_back: ::prost::alloc::vec::Vec<u64>,
 }
-/// A store that is new, or has moved.
+/// Records a store that is new or has moved.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PutStore {
     #[prost(fixed64, tag = "1")]
@@ -11755,18 +12062,18 @@ pub struct PutStore {
     #[prost(string, tag = "4")]
     pub address: ::prost::alloc::string::String,
 }
-/// What changed about groups.
+/// Records changes to groups.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PutGroups {
     #[prost(message, repeated, tag = "1")]
     pub groups: ::prost::alloc::vec::Vec<PutGroup>,
 }
-/// Unset fields stay as they are.
+/// Updates one group. Unset fields are left unchanged.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PutGroup {
     #[prost(uint32, tag = "1")]
     pub group: u32,
-    /// Only of a group that has none yet.
+    /// The founding voters. Applies only to a group that has none yet.
     #[prost(fixed64, repeated, tag = "2")]
     pub founding: ::prost::alloc::vec::Vec<u64>,
     #[prost(message, optional, tag = "3")]
@@ -11780,20 +12087,22 @@ pub struct WantedReplicas {
     pub voters: ::prost::alloc::vec::Vec<u64>,
     #[prost(fixed64, tag = "2")]
     pub preferred: u64,
-    /// People forced fewer than the cluster is to have: it is not filled up.
+    /// An admin forced fewer replicas than the cluster is configured for, so no replicas are added
+    /// automatically.
     #[prost(bool, tag = "3")]
     pub few: bool,
-    /// People chose who leads: it stays so while that one can, however uneven it is.
+    /// An admin chose the leader. The choice stands while that store can lead, even if leadership is then
+    /// unbalanced.
     #[prost(bool, tag = "4")]
     pub leader_chosen: bool,
 }
-/// What was true when the leader charged quotas for an operation.
+/// The conditions that held when the leader charged quotas for an operation.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Assumed {
-    /// Not 0: this inode does not exist.
+    /// If not 0, an inode that does not exist.
     #[prost(fixed64, tag = "1")]
     pub missing: u64,
-    /// Not 0: the name in this directory leads to `target`, or to a file with at least `bytes`.
+    /// If not 0, `name` in this directory refers to `target`, or to a file of at least `bytes` bytes.
     #[prost(fixed64, tag = "2")]
     pub directory: u64,
     #[prost(bytes = "bytes", tag = "3")]
@@ -11803,10 +12112,10 @@ pub struct Assumed {
     #[prost(uint64, tag = "5")]
     pub bytes: u64,
 }
-/// D
+/// Table D: directories.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DirectoryRow {
-    /// 0: removed.
+    /// The parent directory, or 0 if the directory was removed.
     #[prost(fixed64, tag = "1")]
     pub owner: u64,
     #[prost(fixed64, tag = "2")]
@@ -11825,93 +12134,99 @@ pub struct DirectoryRow {
     pub policies: ::core::option::Option<Policies>,
     #[prost(message, repeated, tag = "9")]
     pub xattrs: ::prost::alloc::vec::Vec<ExtendedAttribute>,
-    /// Not 0: locked by this transaction, which removes it.
+    /// If not 0, the transaction that has locked the directory in order to remove it.
     #[prost(fixed64, tag = "10")]
     pub transaction: u64,
-    /// When attributes, entries or the name changed last.
+    /// When the directory's attributes, entries or name last changed.
     #[prost(fixed64, tag = "11")]
     pub changed_at: u64,
-    /// Since when all of its past is there; 0: for ever.
+    /// The instant since which the directory's history is complete, or 0 if all of its history is kept.
     #[prost(fixed64, tag = "12")]
     pub whole_since: u64,
-    /// Where it was before, the latest last.
+    /// The directory's former parents, oldest first.
     #[prost(message, repeated, tag = "13")]
     pub was_in: ::prost::alloc::vec::Vec<FormerParent>,
-    /// When people set `mtime`; 0: the last change of its entries did, or it has been so since the directory was made.
+    /// When a user explicitly set `mtime`. 0 if `mtime` comes from the last change of the entries, or has not
+    /// changed since the directory was created.
     #[prost(fixed64, tag = "14")]
     pub mtime_set_at: u64,
-    /// Not 0: it has dead entries, none of which goes before the cluster's grace has passed since then.
+    /// If not 0, the directory has dead entries, and none of them is collected until the cluster's grace period
+    /// has passed since this instant.
     #[prost(fixed64, tag = "15")]
     pub visit: u64,
-    /// The last death that was removed from the past, of whatever name.
+    /// The latest death, under any name, that has been removed from the directory's history.
     #[prost(fixed64, tag = "16")]
     pub removed_until: u64,
-    /// Of an anchor: its links, and those of them that have a living name. Its `owner` is where the newest link was made.
+    /// For an anchor, the number of its links, and how many of them have a living name. An anchor's `owner` is
+    /// the directory in which the newest link was created.
     #[prost(uint32, tag = "110")]
     pub links: u32,
     #[prost(uint32, tag = "111")]
     pub named_links: u32,
-    /// The lease that holds it. The hold is void once that has ended.
+    /// The lease that holds the directory. The hold is void once that lease has ended.
     #[prost(fixed64, tag = "150")]
     pub held_by: u64,
-    /// When its holder was last asked to let go.
+    /// When the holder was last asked to release the directory.
     #[prost(fixed64, tag = "151")]
     pub recalled_at: u64,
-    /// Unset: it was made below level 3, and nothing of it is counted yet.
+    /// The directory's counters. Unset if the directory was created below level 3 and counting has not started.
     #[prost(message, optional, tag = "180")]
     pub tally: ::core::option::Option<Tally>,
-    /// As in Attributes, and when it has last got into an area.
+    /// The directory's areas (see `Attributes.areas`), and when it was last added to an area.
     #[prost(uint64, repeated, tag = "200")]
     pub areas: ::prost::alloc::vec::Vec<u64>,
     #[prost(fixed64, tag = "201")]
     pub marked_at: u64,
-    /// As in Attributes.
+    /// See `Attributes.successor`.
     #[prost(fixed64, tag = "235")]
     pub successor: u64,
 }
 /// The counters of a directory.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Tally {
-    /// Of its entries that have no C row.
+    /// Totals of the entries that have no C row.
     #[prost(message, optional, tag = "1")]
     pub own: ::core::option::Option<Totals>,
-    /// Of its C rows.
+    /// Sum of the totals in the directory's C rows.
     #[prost(message, optional, tag = "2")]
     pub children: ::core::option::Option<Totals>,
-    /// These as in TotalsReport.
+    /// See the fields with the same names in `TotalsReport`.
     #[prost(fixed64, tag = "3")]
     pub version: u64,
     #[prost(fixed64, tag = "4")]
     pub counted_in: u64,
     #[prost(fixed64, tag = "5")]
     pub counted_since: u64,
-    /// It has an H row.
+    /// The directory has an H row, which marks it as unpropagated.
     #[prost(bool, tag = "6")]
     pub untold: bool,
-    /// Set while CountEntries has work here: the last key that it has looked at.
+    /// The last key that `CountEntries` has scanned. Set only while counting is unfinished.
     #[prost(bytes = "bytes", optional, tag = "7")]
     pub counting: ::core::option::Option<::prost::bytes::Bytes>,
-    /// From level 4 on: set once the directory is large.
+    /// Since level 4: set once the directory has become large.
     #[prost(message, optional, tag = "400")]
     pub index: ::core::option::Option<NameIndex>,
 }
-/// What the `b` and `d` rows of a directory cover.
+/// Describes which changes a directory's name index (its `b` and `d` rows) covers.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NameIndex {
-    /// They have every entry that was born or died after this instant.
+    /// The index has every entry that was created or died after this instant.
     #[prost(fixed64, tag = "1")]
     pub since: u64,
-    /// Nothing was dead then, so they have all dead entries.
+    /// The directory had no dead entries at `since`, so the index has all dead entries.
     #[prost(bool, tag = "2")]
     pub has_all_deaths: bool,
-    /// The last change that they do not show: of the attributes of a file, or the end of a move that has failed.
+    /// Time of the last change that the index does not show: a change of a file's attributes, or the end of a
+    /// failed move.
     #[prost(fixed64, tag = "3")]
     pub missed_at: u64,
-    /// The last change of the attributes of a file that had just got its name. This does not count for `missed_at`.
+    /// Time of the last attribute change on a file that had just been given its name. Such a change does not
+    /// update `missed_at`.
     #[prost(fixed64, tag = "4")]
     pub amended_at: u64,
 }
-/// C: an entry that owns a directory, a hard link, or a file of another shard. In an anchor: one of its links, without any field.
+/// Table C: an entry that owns a directory, a hard link, or a file on another shard. In an anchor, a C row
+/// stands for one of the anchor's links, and has no fields set.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChildRow {
     #[prost(bytes = "bytes", tag = "1")]
@@ -11923,42 +12238,46 @@ pub struct ChildRow {
     pub dead: bool,
     #[prost(message, optional, tag = "4")]
     pub totals: ::core::option::Option<Totals>,
-    /// Of the TotalsReport that has brought `totals`. 0: there was none yet, and an H row says so.
+    /// Version of the `TotalsReport` that delivered `totals`. 0 if no report has arrived yet, in which case an H
+    /// row records this.
     #[prost(fixed64, tag = "5")]
     pub version: u64,
 }
-/// H is a ChangedRow: of a file, when it has changed; of a child, its `since`.
-/// L
+/// Table H stores a `ChangedRow`: the time of the change for a file, or the `since` for a child.
+///
+/// Table L: living entries.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EdgeRow {
     #[prost(fixed64, tag = "1")]
     pub target: u64,
     #[prost(fixed64, tag = "2")]
     pub created_at: u64,
-    /// Not 0: locked by this transaction.
+    /// If not 0, the transaction that has locked the entry.
     #[prost(fixed64, tag = "3")]
     pub transaction: u64,
-    /// Of an inode that was moved here.
+    /// The previous name, if the inode was moved here.
     #[prost(message, optional, tag = "4")]
     pub came_from: ::core::option::Option<OtherName>,
-    /// An earlier version of the name was collected, though the directory is whole otherwise.
+    /// An earlier version of this name was collected, although the directory's history is otherwise complete.
     #[prost(bool, tag = "5")]
     pub thinned: bool,
-    /// As in PutSmall. Its target is an empty file of this shard, and it is never `thinned`.
+    /// See `PutSmall.placeholder`. A placeholder's target is an empty file on this shard, and a placeholder is
+    /// never `thinned`.
     #[prost(bool, tag = "6")]
     pub placeholder: bool,
-    /// Set if the directory's totals include it: the size of its file, or 0 if a C row has that. A locked entry is not counted.
+    /// The size of the entry's file, or 0 if a C row has the size. Set only if the directory's totals include
+    /// the entry. A locked entry is not counted.
     #[prost(uint64, optional, tag = "15")]
     pub size: ::core::option::Option<u64>,
     #[prost(message, optional, tag = "520")]
     pub version: ::core::option::Option<VersionState>,
     #[prost(message, optional, tag = "622")]
     pub key_state: ::core::option::Option<KeyState>,
-    /// Its versions that were dropped, if it has several. They are in order, and merged.
+    /// If the entry has several versions, the ones that were dropped, as sorted and merged intervals.
     #[prost(message, repeated, tag = "623")]
     pub dropped: ::prost::alloc::vec::Vec<Interval>,
 }
-/// X
+/// Table X: dead entries.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeadEdgeRow {
     #[prost(fixed64, tag = "1")]
@@ -11967,45 +12286,48 @@ pub struct DeadEdgeRow {
     pub created_at: u64,
     #[prost(bool, tag = "3")]
     pub owned: bool,
-    /// Not 0: locked by this transaction, which brings its target back elsewhere.
+    /// If not 0, the transaction that has locked the entry in order to restore its target elsewhere.
     #[prost(fixed64, tag = "40")]
     pub transaction: u64,
     #[prost(message, optional, tag = "4")]
     pub came_from: ::core::option::Option<OtherName>,
-    /// Of an inode that was moved away.
+    /// The new name, if the inode was moved away.
     #[prost(message, optional, tag = "5")]
     pub went_to: ::core::option::Option<OtherName>,
-    /// As in EdgeRow.
+    /// See `EdgeRow.thinned`.
     #[prost(bool, tag = "6")]
     pub thinned: bool,
-    /// As in EdgeRow. Only an entry that owns its target is counted.
+    /// See `EdgeRow.size`. Only an entry that owns its target is counted.
     #[prost(uint64, optional, tag = "15")]
     pub size: ::core::option::Option<u64>,
-    /// As in Entry.
+    /// See `Entry.ended_by`.
     #[prost(string, tag = "14")]
     pub ended_by: ::prost::alloc::string::String,
-    /// From level 4 on, if it does not own its target and that is on another shard: the areas of the target at its death, or at the last check.
+    /// Since level 4: the target's areas at the entry's death, or at the last check. Set only if the entry does
+    /// not own its target and the target is on another shard.
     #[prost(uint64, repeated, tag = "470")]
     pub target_areas: ::prost::alloc::vec::Vec<u64>,
     #[prost(message, optional, tag = "520")]
     pub version: ::core::option::Option<VersionState>,
     #[prost(message, optional, tag = "622")]
     pub key_state: ::core::option::Option<KeyState>,
-    /// As in EdgeRow.
+    /// See `EdgeRow.dropped`.
     #[prost(message, repeated, tag = "623")]
     pub dropped: ::prost::alloc::vec::Vec<Interval>,
 }
-/// G has no fields.
-/// K: instants of snapshots before the directory's `removed_until` at which nothing of it is missing, in order.
+/// Rows of table G have no fields.
+///
+/// Table K: the sorted instants of snapshots before the directory's `removed_until` at which the directory is
+/// still complete.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct KeptRow {
     #[prost(fixed64, repeated, tag = "1")]
     pub instants: ::prost::alloc::vec::Vec<u64>,
 }
-/// F
+/// Table F: files.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FileRow {
-    /// The clients that have it open.
+    /// The clients that have the file open.
     #[prost(message, repeated, tag = "220")]
     pub uses: ::prost::alloc::vec::Vec<FileUse>,
     #[prost(uint64, tag = "1")]
@@ -12026,16 +12348,16 @@ pub struct FileRow {
     pub crc: u32,
     #[prost(message, repeated, tag = "9")]
     pub xattrs: ::prost::alloc::vec::Vec<ExtendedAttribute>,
-    /// Every block was found right; 0: not looked at yet.
+    /// When a scrub last found every block correct, or 0 if the file has not been scrubbed yet.
     #[prost(fixed64, tag = "10")]
     pub scrubbed_at: u64,
-    /// Of a link, and of the versions that it leads to.
+    /// The anchor. Set on a hard link, and on the versions that the link refers to.
     #[prost(fixed64, tag = "110")]
     pub anchor: u64,
-    /// Of a link: it had a living name at `changed_at`.
+    /// For a hard link, whether it had a living name at `changed_at`.
     #[prost(bool, tag = "111")]
     pub named: bool,
-    /// These as in Attributes.
+    /// See the fields with the same names in `Attributes`.
     #[prost(fixed64, tag = "11")]
     pub identity: u64,
     #[prost(fixed64, tag = "12")]
@@ -12050,40 +12372,42 @@ pub struct FileRow {
     pub hole_bytes: u64,
     #[prost(bool, tag = "81")]
     pub nameless: bool,
-    /// Another version has continued its line.
+    /// Another version has continued this file's lineage by appending to it.
     #[prost(bool, tag = "82")]
     pub continued: bool,
-    /// Set if it has pieces.
+    /// Set if the file has pieces.
     #[prost(message, optional, tag = "83")]
     pub composition: ::core::option::Option<Composition>,
-    /// The files of which it needs loans, in ascending order.
+    /// The files from which this file needs loans, in ascending order.
     #[prost(fixed64, repeated, tag = "84")]
     pub lenders: ::prost::alloc::vec::Vec<u64>,
     #[prost(uint32, tag = "15")]
     pub device: u32,
-    /// These as in TotalsReport. A file that has never moved has no `counted_since`.
+    /// See the fields with the same names in `TotalsReport`. A file that has never moved has no `counted_since`.
     #[prost(fixed64, tag = "16")]
     pub counted_in: u64,
     #[prost(fixed64, tag = "17")]
     pub counted_since: u64,
-    /// As in Attributes.
+    /// See `Attributes.areas`.
     #[prost(uint64, repeated, tag = "18")]
     pub areas: ::prost::alloc::vec::Vec<u64>,
-    /// From level 4 on: when it last got a span without a copy in a bucket, if that may be after `changed_at`.
+    /// Since level 4: when the file last got a span without a copy in a bucket. Set only if that may be later
+    /// than `changed_at`.
     #[prost(fixed64, tag = "280")]
     pub spans_changed_at: u64,
-    /// From level 4 on: those of its areas that do not open its contents yet, because a lender may be outside (AR-5).
+    /// Since level 4: the file's areas that do not give access to its contents yet, because a lender may be
+    /// outside the area (AR-5).
     #[prost(uint64, repeated, tag = "430")]
     pub unchecked_areas: ::prost::alloc::vec::Vec<u64>,
-    /// Level 5: the object lock and the legal hold of its entry, if that is in this shard.
+    /// Level 5: the object lock and the legal hold of the file's entry, if the entry is on this shard.
     #[prost(message, optional, tag = "620")]
     pub lock: ::core::option::Option<VersionState>,
 }
-/// A: what the change of attributes at the instant in the key replaced. To read an earlier instant, the rows after it are taken
-/// back, the latest first. Fields that did not change are unset.
+/// Table A: the values replaced by the attribute change at the instant in the key. To read the attributes at
+/// an earlier instant, undo the later rows, newest first. Fields that did not change are unset.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PastAttributesRow {
-    /// Of files and symlinks only.
+    /// Only set for files and symlinks.
     #[prost(fixed64, optional, tag = "1")]
     pub mtime: ::core::option::Option<u64>,
     #[prost(uint32, optional, tag = "2")]
@@ -12094,31 +12418,35 @@ pub struct PastAttributesRow {
     pub gid: ::core::option::Option<u32>,
     #[prost(message, repeated, tag = "5")]
     pub xattrs: ::prost::alloc::vec::Vec<PastExtendedAttribute>,
-    /// That of the inode until then.
+    /// The inode's `changed_at` before this change.
     #[prost(fixed64, tag = "6")]
     pub changed_at: u64,
-    /// The instant of the inode's change before this one; 0 if there was none. Unset below level 4.
+    /// The instant of the inode's previous change, or 0 if there was none. Unset below level 4.
     #[prost(fixed64, optional, tag = "7")]
     pub since: ::core::option::Option<u64>,
 }
-/// a is a PastAttributesRow in which unchanged fields are set, too. It has no `xattrs`.
-/// x: all extended attributes that an inode had until the instant in the key.
+/// Table `a` stores a `PastAttributesRow` in which unchanged fields are set too, and which has no `xattrs`.
+///
+/// Table `x`: all extended attributes that an inode had until the instant in the key.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ArchivedXattrsRow {
     #[prost(message, repeated, tag = "1")]
     pub xattrs: ::prost::alloc::vec::Vec<ExtendedAttribute>,
 }
-/// g has no fields.
+/// Rows of table `g` have no fields.
+///
+/// The previous value of one extended attribute.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PastExtendedAttribute {
     #[prost(bytes = "bytes", tag = "1")]
     pub name: ::prost::bytes::Bytes,
-    /// Unset: there was none of this name.
+    /// Unset if the inode had no attribute with this name.
     #[prost(bytes = "bytes", optional, tag = "2")]
     pub value: ::core::option::Option<::prost::bytes::Bytes>,
 }
-/// S is a common.proto Span.
-/// E
+/// Table S stores a `Span` from common.proto.
+///
+/// Table E: eden files (files that are still being written).
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EdenRow {
     #[prost(fixed64, tag = "1")]
@@ -12131,53 +12459,56 @@ pub struct EdenRow {
     pub attributes: ::core::option::Option<NewAttributes>,
     #[prost(fixed64, tag = "5")]
     pub created_at: u64,
-    /// Sum of the certified spans.
+    /// Total size of the certified spans.
     #[prost(uint64, tag = "6")]
     pub size: u64,
-    /// Placed, waiting for proofs.
+    /// The span that has been placed and is waiting for its proofs.
     #[prost(message, optional, tag = "7")]
     pub pending: ::core::option::Option<Span>,
     #[prost(bool, tag = "8")]
     pub expired: bool,
-    /// Blocks of the pending span that were replaced; garbage to erase.
+    /// Blocks of the pending span that were replaced. They are garbage and must be erased.
     #[prost(message, repeated, tag = "9")]
     pub garbage: ::prost::alloc::vec::Vec<Block>,
     /// CRC-32 of the certified spans.
     #[prost(fixed32, tag = "10")]
     pub crc: u32,
-    /// The pending span holds copies of blocks of another one.
+    /// Set if the pending span holds copies of another span's blocks.
     #[prost(message, optional, tag = "11")]
     pub replacement: ::core::option::Option<Replacement>,
-    /// Indexes of blocks of the pending span that were moved off their disks, each proven where it is now.
+    /// Indexes of the pending span's blocks that were moved off their disks. Each has been proven at its new
+    /// location.
     #[prost(uint32, repeated, tag = "12")]
     pub moved: ::prost::alloc::vec::Vec<u32>,
     #[prost(message, optional, tag = "13")]
     pub more: ::core::option::Option<MoreAttributes>,
-    /// Set if it has pieces.
+    /// Set if the file has pieces.
     #[prost(message, optional, tag = "80")]
     pub composition: ::core::option::Option<Composition>,
-    /// The files of which it may have loans, in ascending order. Once it has expired, these loans are garbage.
+    /// The files from which this file may have loans, in ascending order. Once this file has expired, these
+    /// loans are garbage.
     #[prost(fixed64, repeated, tag = "81")]
     pub lenders: ::prost::alloc::vec::Vec<u64>,
-    /// Those of them that no piece names yet, in ascending order.
+    /// The `lenders` that no piece refers to yet, in ascending order.
     #[prost(fixed64, repeated, tag = "82")]
     pub unused_lenders: ::prost::alloc::vec::Vec<u64>,
-    /// Not 0, of an expired file: the loans were made for this other file.
+    /// If not 0 in an expired file, the other file for which the loans were created.
     #[prost(fixed64, tag = "83")]
     pub borrower: u64,
-    /// With `StartEden.may_move`, from level 4 on: the areas of the directory in which it began.
+    /// Since level 4, with `StartEden.may_move`: the areas of the directory in which the file was started.
     #[prost(uint64, repeated, tag = "210")]
     pub areas: ::prost::alloc::vec::Vec<u64>,
-    /// From level 4 on: the size of its spans of zeros, and the `hole_bytes` of its pieces.
+    /// Since level 4: the size of the file's zero spans plus the `hole_bytes` of its pieces.
     #[prost(uint64, tag = "240")]
     pub hole_bytes: u64,
-    /// From level 4 on: when its blocks became garbage.
+    /// Since level 4: when the file's blocks became garbage.
     #[prost(fixed64, tag = "280")]
     pub expired_at: u64,
-    /// From level 4 on: the file has only reserved places. They are in `garbage`, in order, until LinkEden makes a span of them.
+    /// Since level 4: set if the file has only reserved places. The places are listed in order in `garbage`,
+    /// until `LinkEden` turns them into a span.
     #[prost(message, optional, tag = "350")]
     pub reserved: ::core::option::Option<ReservedLayout>,
-    /// From level 4 on: the areas that all lenders of its pieces are in.
+    /// Since level 4: the areas that contain all lenders of the file's pieces.
     #[prost(uint64, repeated, tag = "470")]
     pub lenders_areas: ::prost::alloc::vec::Vec<u64>,
 }
@@ -12187,25 +12518,25 @@ pub struct Replacement {
     pub file: u64,
     #[prost(uint64, tag = "2")]
     pub offset: u64,
-    /// Indexes in the span, and the blocks that were there.
+    /// Indexes in the span, and the blocks that were at those indexes.
     #[prost(uint32, repeated, tag = "3")]
     pub indexes: ::prost::alloc::vec::Vec<u32>,
     #[prost(fixed64, repeated, tag = "4")]
     pub blocks: ::prost::alloc::vec::Vec<u64>,
 }
-/// Q: pieces that follow each other.
+/// Table Q: a run of consecutive pieces.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PiecesRow {
-    /// Where the first one begins.
+    /// Offset at which the first piece begins.
     #[prost(uint64, tag = "1")]
     pub offset: u64,
     #[prost(message, repeated, tag = "2")]
     pub pieces: ::prost::alloc::vec::Vec<Piece>,
 }
-/// R
+/// Table R: loans.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LoanRow {}
-/// V: where a marked file was published.
+/// Table V: where a marked file was published.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MarkRow {
     #[prost(fixed64, tag = "1")]
@@ -12213,14 +12544,14 @@ pub struct MarkRow {
     #[prost(bytes = "bytes", tag = "2")]
     pub name: ::prost::bytes::Bytes,
 }
-/// B: how many blocks of the file are on the block service.
+/// Table B: the number of a file's blocks on one block service.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BlockCountRow {
     #[prost(uint32, tag = "1")]
     pub blocks: u32,
 }
-/// N: how many spans have a shape or depend on a failure domain, and in how many files.
-/// U: the same of one file, without `files`.
+/// Table N: the number of spans that have a given shape or depend on a given failure domain, and the number of
+/// files that contain them. Table U has the span count for a single file, without `files`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SpanCountRow {
     #[prost(uint64, tag = "1")]
@@ -12228,14 +12559,15 @@ pub struct SpanCountRow {
     #[prost(uint64, tag = "2")]
     pub files: u64,
 }
-/// W is a common.proto DiskDomains.
-/// T
+/// Table W stores a `DiskDomains` from common.proto.
+///
+/// Table T: the outcomes of transaction steps.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TransactionRow {
     #[prost(message, optional, tag = "1")]
     pub outcome: ::core::option::Option<WriteResult>,
 }
-/// C
+/// Table C: client sessions.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SessionRow {
     #[prost(uint64, tag = "1")]
@@ -12245,7 +12577,7 @@ pub struct SessionRow {
     #[prost(bytes = "bytes", tag = "3")]
     pub reply: ::prost::bytes::Bytes,
 }
-/// M of a shard
+/// Table M of a shard: counters and other shard-wide state.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ShardMetaRow {
     #[prost(uint64, tag = "1")]
@@ -12256,44 +12588,46 @@ pub struct ShardMetaRow {
     pub next_symlink: u64,
     #[prost(uint64, tag = "4")]
     pub next_block: u64,
-    /// The last eden file ExpireEden looked at: it goes round.
+    /// The last eden file that `ExpireEden` checked. The scan wraps around.
     #[prost(fixed64, tag = "5")]
     pub expire_after: u64,
-    /// Steps of transactions below this are late duplicates.
+    /// Steps of transactions with ids below this value are late duplicates.
     #[prost(fixed64, tag = "6")]
     pub transactions_floor: u64,
-    /// What all replicas can apply (`eggs_proto::limits::LEVEL`), since the entry that said so.
+    /// The feature level that all replicas support (`eggs_proto::limits::LEVEL`), in effect since the log entry
+    /// that set it.
     #[prost(uint32, tag = "7")]
     pub level: u32,
-    /// Of TakeNumbers.
+    /// The counter for `TakeNumbers`.
     #[prost(uint64, tag = "8")]
     pub next_number: u64,
-    /// How many directories, and how many files and symlinks, are gone for good: `eggs_proto::balance`.
+    /// Number of directories, and number of files and symlinks, that have been permanently removed. Used by
+    /// `eggs_proto::balance`.
     #[prost(uint64, tag = "9")]
     pub gone_directories: u64,
     #[prost(uint64, tag = "10")]
     pub gone_files: u64,
-    /// As in CheckReply.
+    /// See `CheckReply.loans_unsure_since`.
     #[prost(fixed64, tag = "80")]
     pub loans_unsure_since: u64,
-    /// For their bounds: I rows, LockClaims, Y rows.
+    /// Numbers of I rows, of `LockClaim` entries and of Y rows, kept to enforce their limits.
     #[prost(uint32, tag = "90")]
     pub leases: u32,
     #[prost(uint32, tag = "91")]
     pub claims: u32,
     #[prost(uint32, tag = "92")]
     pub keys: u32,
-    /// The N and U rows count the spans of the files up to this id, which is 2^64 - 1 once all are counted. Unset: they count
-    /// nothing, and those that are left are to be deleted.
+    /// The N and U rows count the spans of the files up to this id, which is 2^64 - 1 once all files are
+    /// counted. If unset, the rows count nothing, and any remaining rows must be deleted.
     #[prost(fixed64, optional, tag = "20")]
     pub counted_until: ::core::option::Option<u64>,
-    /// Of the DiskDomains that the leader logged last.
+    /// Hash of the `DiskDomains` that the leader logged last.
     #[prost(fixed64, tag = "21")]
     pub domains_hash: u64,
-    /// When the group got level 4. Garbage without `expired_at` is older.
+    /// When the group reached level 4. Garbage without `expired_at` is older than this.
     #[prost(fixed64, tag = "280")]
     pub expiries_since: u64,
-    /// The I rows of readers, which `leases` does not count.
+    /// Number of I rows for reader leases, which `leases` does not count.
     #[prost(uint32, tag = "320")]
     pub reader_leases: u32,
 }
@@ -12310,49 +12644,50 @@ pub struct LeaseRow {
     pub renewals: u64,
     #[prost(fixed64, tag = "5")]
     pub ends_at: u64,
-    /// Of its last SetLock.
+    /// Sequence number of the lease's last `SetLock`.
     #[prost(uint64, tag = "6")]
     pub sequence: u64,
-    /// When there was last something to hear of.
+    /// When there was last a notification for the holder.
     #[prost(fixed64, tag = "7")]
     pub noticed_at: u64,
-    /// Its J rows.
+    /// Number of J rows that the lease has.
     #[prost(uint32, tag = "8")]
     pub files: u32,
-    /// The key that it was taken for, if any.
+    /// The key for which the lease was taken, if any.
     #[prost(fixed64, tag = "9")]
     pub directory: u64,
     #[prost(bytes = "bytes", tag = "10")]
     pub name: ::prost::bytes::Bytes,
-    /// As in TakeLease.
+    /// See `TakeLease.token`.
     #[prost(fixed64, tag = "150")]
     pub token: u64,
-    /// As in AwaitChangeReply.
+    /// See `AwaitChangeReply.recalled`.
     #[prost(fixed64, repeated, tag = "151")]
     pub recalled: ::prost::alloc::vec::Vec<u64>,
-    /// Reserved, and not used yet.
+    /// Inode ids that are reserved and not used yet.
     #[prost(message, repeated, tag = "152")]
     pub inodes: ::prost::alloc::vec::Vec<InodeRange>,
-    /// Set if a user has taken it by a grant: its number, which a revoke changes.
+    /// The user's number, if a user took the lease through a grant. Revoking a grant changes the user's number.
     #[prost(uint64, tag = "200")]
     pub user: u64,
-    /// Not 0: it is a reader's lease, with this token. It has only `holder` and `user` besides.
+    /// If not 0, this is a reader's lease with this token. The only other fields set are `holder` and `user`.
     #[prost(fixed64, tag = "320")]
     pub reader_token: u64,
-    /// Level 4. Not 0: the id of `user`. Then the lease outlasts that number, for as long as the user may write in all of `areas`.
+    /// Level 4: if not 0, the id of `user`. The lease then survives a change of the user's number, for as long
+    /// as the user may write in all of `areas`.
     #[prost(uint64, tag = "430")]
     pub user_id: u64,
-    /// The grants by which it has taken locks, holds or its key.
+    /// The areas of the grants through which the lease has taken locks, holds or its key.
     #[prost(uint64, repeated, tag = "460")]
     pub areas: ::prost::alloc::vec::Vec<u64>,
 }
 /// The locks of one kind on one file.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LocksRow {
-    /// In the order of their first bytes.
+    /// The granted locks, sorted by first byte.
     #[prost(message, repeated, tag = "1")]
     pub held: ::prost::alloc::vec::Vec<LockClaim>,
-    /// In the order in which they came.
+    /// The queued requests, in order of arrival.
     #[prost(message, repeated, tag = "2")]
     pub queue: ::prost::alloc::vec::Vec<LockClaim>,
 }
@@ -12362,21 +12697,22 @@ pub struct LockClaim {
     pub lease: u64,
     #[prost(message, optional, tag = "2")]
     pub range: ::core::option::Option<LockRange>,
-    /// As its lease.
+    /// Copied from the lease's `lingers`.
     #[prost(bool, tag = "3")]
     pub lingers: bool,
-    /// The rest is of queued requests. When it was first sent, and when last:
+    /// When the request was first sent and last sent. These and the following fields apply only to queued
+    /// requests.
     #[prost(fixed64, tag = "4")]
     pub since: u64,
     #[prost(fixed64, tag = "5")]
     pub asked_at: u64,
-    /// It is a TRY.
+    /// The request is a `TRY`.
     #[prost(bool, tag = "6")]
     pub tries: bool,
-    /// A holder has answered KEEP.
+    /// A holder has responded with `KEEP`.
     #[prost(bool, tag = "7")]
     pub denied: bool,
-    /// Its lease was told to send it again.
+    /// The lease's holder has been notified to resend the request.
     #[prost(bool, tag = "8")]
     pub called: bool,
 }
@@ -12386,7 +12722,7 @@ pub struct KeyRow {
     pub value: ::prost::bytes::Bytes,
     #[prost(fixed64, tag = "2")]
     pub number: u64,
-    /// Not 0: it has a lease, whose id is its number.
+    /// If not 0, the key has a lease, whose id is the key's number.
     #[prost(uint32, tag = "3")]
     pub lifetime_ms: u32,
 }
@@ -12400,11 +12736,11 @@ pub struct ChangedRow {
 pub struct CrossdirMetaRow {
     #[prost(uint64, tag = "1")]
     pub next_transaction: u64,
-    /// The newest driver.
+    /// Number of the newest driver.
     #[prost(uint64, tag = "2")]
     pub driver: u64,
 }
-/// A transaction until it is retired.
+/// A transaction that has not been retired yet.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CrossdirTransactionRow {
     /// Encoded BeginTransaction (log.proto).
@@ -12419,7 +12755,7 @@ pub struct CrossdirTransactionRow {
     /// Set once finished.
     #[prost(message, optional, tag = "5")]
     pub reply: ::core::option::Option<CrossdirReply>,
-    /// A move of a directory that makes no loop.
+    /// The transaction is a directory move that has been checked not to create a cycle.
     #[prost(bool, tag = "7")]
     pub cleared: bool,
 }
@@ -12430,10 +12766,10 @@ pub struct CrossdirSessionRow {
     pub transaction: u64,
     #[prost(uint64, tag = "2")]
     pub sequence: u64,
-    /// When it was begun.
+    /// When the transaction began.
     #[prost(fixed64, tag = "3")]
     pub time: u64,
-    /// Set once it is retired: its own row is gone by then.
+    /// Set once the transaction is retired, because its own row is then deleted.
     #[prost(message, optional, tag = "4")]
     pub reply: ::core::option::Option<CrossdirReply>,
 }
@@ -12446,66 +12782,68 @@ pub struct RegistryMetaRow {
     pub created_at: u64,
     #[prost(uint32, tag = "3")]
     pub replicas: u32,
-    /// Of the next job.
+    /// Id of the next job.
     #[prost(uint64, tag = "4")]
     pub next_job: u64,
-    /// What every store can apply, for good (`eggs_proto::level`).
+    /// The feature level that every store supports, now and in the future (`eggs_proto::level`).
     #[prost(uint32, tag = "5")]
     pub level: u32,
-    /// These as in FoundCluster.
+    /// See the fields with the same names in `FoundCluster`.
     #[prost(uint64, tag = "6")]
     pub keep_ns: u64,
     #[prost(uint64, tag = "7")]
     pub grace_ns: u64,
-    /// People have stopped the collector.
+    /// An admin has paused garbage collection.
     #[prost(bool, tag = "8")]
     pub collection_paused: bool,
-    /// These as in Access.
+    /// See the fields with the same names in `Access`.
     #[prost(bool, tag = "9")]
     pub closed: bool,
     #[prost(uint64, tag = "10")]
     pub epoch: u64,
     #[prost(message, repeated, tag = "11")]
     pub removed: ::prost::alloc::vec::Vec<RemovedUser>,
-    /// The number of the next user, less one.
+    /// The number of the next user, minus one.
     #[prost(uint64, tag = "12")]
     pub users_added: u64,
     /// The number of the newest area.
     #[prost(uint64, tag = "13")]
     pub areas_added: u64,
-    /// Of all users together.
+    /// Total number of grants of all users.
     #[prost(uint64, tag = "14")]
     pub grants: u64,
-    /// Level 4: purges may remove what died until then without reading the snapshots again (GC-14).
+    /// Level 4: purges may remove entries that died up to this instant without reading the snapshots again
+    /// (GC-14).
     #[prost(fixed64, tag = "240")]
     pub purge_fence: u64,
-    /// Level 4: what `replicas` was before people raised it. 0: they have not.
+    /// Level 4: the value of `replicas` before an admin raised it, or 0 if it was never raised.
     #[prost(uint32, tag = "300")]
     pub replicas_at_first: u32,
-    /// Level 4: no user expires before this. 0: none does.
+    /// Level 4: no user expires before this time. 0 if no user expires.
     #[prost(fixed64, tag = "440")]
     pub next_expiry: u64,
-    /// As in ClusterMapReply.
+    /// See `ClusterMapReply.has_quotas`.
     #[prost(bool, tag = "450")]
     pub has_quotas: bool,
     /// Level 4: no version is locked beyond this instant (AllowLock).
     #[prost(fixed64, tag = "520")]
     pub objects_locked_until: u64,
-    /// Level 5: as in SetLosses.
+    /// Level 5: see `SetLosses.losses`.
     #[prost(uint32, optional, tag = "600")]
     pub losses: ::core::option::Option<u32>,
     #[prost(message, optional, tag = "610")]
     pub calendar: ::core::option::Option<Calendar>,
-    /// Of the data directories that the registry has had, the latest first.
+    /// Fingerprints of the data directories that the registry has used, newest first.
     #[prost(fixed64, repeated, tag = "611")]
     pub birthmarks: ::prost::alloc::vec::Vec<u64>,
-    /// Noted while the cluster has a bucket, the oldest first.
+    /// The registry's leader epochs, oldest first. Recorded while the cluster has a bucket.
     #[prost(message, repeated, tag = "612")]
     pub reigns: ::prost::alloc::vec::Vec<Reign>,
-    /// When the cluster last learned that it has lost changes, by `recover` or from a newer backup.
+    /// When the cluster last learned that it has lost changes, through `recover` or from a newer backup.
     #[prost(fixed64, tag = "613")]
     pub went_back_at: u64,
-    /// Level 5. Not 0 during a LockSearch: the latest date that was asked for since it began.
+    /// Level 5: the latest lock date requested since the current `LockSearch` began. 0 if no search is in
+    /// progress.
     #[prost(fixed64, tag = "622")]
     pub locked_during_search: u64,
     /// Level 6.
@@ -12516,10 +12854,12 @@ pub struct RegistryMetaRow {
 pub struct RemovedUser {
     #[prost(uint64, tag = "1")]
     pub number: u64,
-    /// When it was removed. Four epochs later it has no pass left, and is forgotten.
+    /// The epoch in which the user was removed. Four epochs later the user has no valid pass left, and this
+    /// record is deleted.
     #[prost(uint64, tag = "2")]
     pub epoch: u64,
-    /// Of its login: a late repetition of the request that added the user does not bring it back.
+    /// Hash of the user's login secret, kept so that a late retry of the request that added the user does not
+    /// bring the user back.
     #[prost(bytes = "bytes", tag = "3")]
     pub secret_hash: ::prost::bytes::Bytes,
 }
@@ -12533,25 +12873,26 @@ pub struct UserRow {
     pub added_at: u64,
     #[prost(uint64, tag = "4")]
     pub number: u64,
-    /// By area.
+    /// Sorted by area.
     #[prost(message, repeated, tag = "5")]
     pub grants: ::prost::alloc::vec::Vec<Grant>,
-    /// Level 4, as all that follow. It stays when `number` changes, until the user gets a new login. 0: as `number`.
+    /// The user's id, which stays the same when `number` changes, until the user gets a new login. 0 means the
+    /// same as `number`. This and the following fields require level 4.
     #[prost(uint64, tag = "430")]
     pub id: u64,
-    /// Unset: the user has no uid and gid.
+    /// Unset if the user has no uid and gid.
     #[prost(message, optional, tag = "431")]
     pub owner: ::core::option::Option<Owner>,
-    /// Then its login, its access keys and its links end. 0: never.
+    /// When the user's login, access keys and share links expire, or 0 for never.
     #[prost(fixed64, tag = "432")]
     pub expires_at: u64,
-    /// `expires_at` has passed, and the passes of the user were ended.
+    /// `expires_at` has passed, and the user's passes have been revoked.
     #[prost(bool, tag = "433")]
     pub is_expired: bool,
-    /// When it last got a pass. 0: not known.
+    /// When the user last got a pass, or 0 if unknown.
     #[prost(fixed64, tag = "434")]
     pub used_at: u64,
-    /// By name.
+    /// The user's groups, sorted by name.
     #[prost(string, repeated, tag = "435")]
     pub groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -12559,7 +12900,8 @@ pub struct UserRow {
 pub struct InvitationRow {
     #[prost(fixed64, tag = "1")]
     pub until: u64,
-    /// The number stays known until its time is over: a late repetition of the invitation does not make it good again.
+    /// The invitation has been used. Its number is kept until it expires, so that a late retry of the invitation
+    /// does not make it valid again.
     #[prost(bool, tag = "2")]
     pub used: bool,
 }
@@ -12582,31 +12924,34 @@ pub struct BlockServiceRow {
     pub registered_at: u64,
     #[prost(uint64, tag = "8")]
     pub capacity_bytes: u64,
-    /// From level 3 on: its machine, and about what it held when it last worked. A new leader knows no more of a disk that is away.
+    /// Since level 3: the disk's machine, and roughly how much the disk held when it last worked. This is all
+    /// that a new leader knows about an offline disk.
     #[prost(string, tag = "9")]
     pub host: ::prost::alloc::string::String,
     #[prost(uint64, tag = "10")]
     pub used_bytes: u64,
     #[prost(uint64, tag = "11")]
     pub blocks: u64,
-    /// Level 5: the last one that it has reported.
+    /// Level 5: the device that the disk last reported.
     #[prost(fixed64, tag = "600")]
     pub device: u64,
-    /// Level 6, as all that follow: the start of the process that has registered it.
+    /// Boot id of the process that registered the disk. This and the following fields require level 6.
     #[prost(fixed64, tag = "700")]
     pub first_boot: u64,
     #[prost(message, optional, tag = "701")]
     pub counter: ::core::option::Option<DiskCounter>,
     #[prost(message, optional, tag = "702")]
     pub scrub: ::core::option::Option<DiskScrub>,
-    /// Its rows of bad blocks, how many of those are lost, and the reports for which there was no row left.
+    /// Number of the disk's bad block rows, how many of those blocks are lost, and the number of reports for
+    /// which no row was left.
     #[prost(uint32, tag = "703")]
     pub bad_blocks: u32,
     #[prost(uint32, tag = "704")]
     pub lost_blocks: u32,
     #[prost(uint64, tag = "705")]
     pub unlisted_blocks: u64,
-    /// It was DECOMMISSIONED below level 6, perhaps by the janitor, and no admin has changed its flags since.
+    /// The disk was set DECOMMISSIONED below level 6, possibly by the janitor, and no admin has changed its
+    /// flags since.
     #[prost(bool, tag = "706")]
     pub was_closed_before_upgrade: bool,
 }
@@ -12629,19 +12974,21 @@ pub struct GroupRow {
     pub founding: ::prost::alloc::vec::Vec<u64>,
     #[prost(message, optional, tag = "2")]
     pub wanted: ::core::option::Option<WantedReplicas>,
-    /// As its leader last said.
+    /// The membership as last reported by the group's leader.
     #[prost(message, optional, tag = "3")]
     pub membership: ::core::option::Option<Membership>,
 }
 /// Consensus
-/// How far the state of a group is, in the same batch as its rows.
+///
+/// The log position up to which a group's state has been applied. Written in the same batch as the group's
+/// rows.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AppliedRow {
     #[prost(uint64, tag = "1")]
     pub index: u64,
     #[prost(uint64, tag = "2")]
     pub term: u64,
-    /// 16 bytes.
+    /// The state hash (16 bytes).
     #[prost(bytes = "bytes", tag = "3")]
     pub hash: ::prost::bytes::Bytes,
     #[prost(message, optional, tag = "4")]
@@ -12649,7 +12996,7 @@ pub struct AppliedRow {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FileUse {
-    /// As in HoldFiles. 0 stands for all clients for which the row had no room.
+    /// See `HoldFiles.holder`. 0 stands for all clients that did not fit in the row.
     #[prost(fixed64, tag = "1")]
     pub holder: u64,
     #[prost(fixed64, tag = "2")]
@@ -12662,22 +13009,22 @@ pub struct FileUse {
 pub struct DamageRow {
     #[prost(message, optional, tag = "1")]
     pub block: ::core::option::Option<BadBlock>,
-    /// A janitor has found that its span cannot be rebuilt.
+    /// A janitor has found that the block's span cannot be rebuilt.
     #[prost(bool, tag = "2")]
     pub is_lost: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PeerBatch {
-    /// In every batch: it is one store's heartbeat for all its groups.
+    /// Present in every batch. One heartbeat covers all groups of the sending store.
     #[prost(message, optional, tag = "2")]
     pub heartbeat: ::core::option::Option<PeerHeartbeat>,
     #[prost(message, repeated, tag = "3")]
     pub messages: ::prost::alloc::vec::Vec<PeerMessage>,
 }
-/// The receiver ends the stream.
+/// Sent by the receiver when it closes the stream.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PeerFarewell {
-    /// In one line.
+    /// The reason, in one line.
     #[prost(string, tag = "1")]
     pub why: ::prost::alloc::string::String,
 }
@@ -12685,7 +13032,7 @@ pub struct PeerFarewell {
 pub struct PeerGreeting {
     #[prost(uint32, tag = "1")]
     pub version: u32,
-    /// 16 bytes.
+    /// The cluster's id (16 bytes).
     #[prost(bytes = "bytes", tag = "2")]
     pub cluster_id: ::prost::bytes::Bytes,
     #[prost(bytes = "bytes", tag = "3")]
@@ -12694,14 +13041,17 @@ pub struct PeerGreeting {
     pub from_store: u64,
     #[prost(fixed64, tag = "5")]
     pub to_store: u64,
-    /// HOST:PORT that the sender can be reached at; empty: it does not say. A host may have moved since the cluster map was made.
+    /// The HOST:PORT at which the sender can be reached, or empty if not given. Needed because a host may have
+    /// moved since the cluster map was created.
     #[prost(string, tag = "6")]
     pub address: ::prost::alloc::string::String,
 }
-/// Times are nanoseconds. With the echo, the receiver knows the round trip and how far the clocks are apart.
+/// A heartbeat between stores. Times are in nanoseconds. The echo fields let the receiver compute the
+/// round-trip time and the offset between the two clocks.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PeerHeartbeat {
-    /// Random at each start of the sender: a store that restarted leads nothing it led before.
+    /// Random id chosen each time the sender starts. A store that has restarted no longer leads any group that
+    /// it led before.
     #[prost(fixed64, tag = "1")]
     pub boot: u64,
     /// The sender's own monotonic clock.
@@ -12710,12 +13060,13 @@ pub struct PeerHeartbeat {
     /// The sender's wall clock.
     #[prost(fixed64, tag = "3")]
     pub wall: u64,
-    /// `sent_at` of the receiver's heartbeat that came last, and how long before this one it came; 0: none yet.
+    /// The `sent_at` of the last heartbeat that the sender got from the receiver, and how long before this
+    /// heartbeat it arrived. 0 if none has arrived yet.
     #[prost(fixed64, tag = "4")]
     pub echo_sent_at: u64,
     #[prost(fixed64, tag = "5")]
     pub echo_age: u64,
-    /// It is about to stop: nothing is to be handed to it.
+    /// The sender is about to shut down, so nothing should be handed over to it.
     #[prost(bool, tag = "6")]
     pub leaving: bool,
 }
@@ -12741,19 +13092,20 @@ pub mod peer_message {
         Piece(super::SnapshotPiece),
     }
 }
-/// Leader to follower: everybody has everything; no heartbeats of this group until something happens.
+/// Sent from leader to follower when all replicas are up to date. The group sends no heartbeats until there is
+/// new activity.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PeerSleep {
     #[prost(uint64, tag = "1")]
     pub term: u64,
-    /// Last, committed and applied.
+    /// Index of the last entry, which is committed and applied.
     #[prost(uint64, tag = "2")]
     pub index: u64,
     /// 16 bytes: the state hash at `index`.
     #[prost(bytes = "bytes", tag = "3")]
     pub hash: ::prost::bytes::Bytes,
 }
-/// Receiver to sender: the piece of the snapshot file from `offset` on.
+/// Sent by the receiver of a snapshot to request the piece of the snapshot file that starts at `offset`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotWant {
     #[prost(uint64, tag = "1")]
@@ -12771,7 +13123,7 @@ pub struct SnapshotPiece {
     pub term: u64,
     #[prost(uint64, tag = "3")]
     pub offset: u64,
-    /// Length of the whole file; 0: there is no such snapshot (any more).
+    /// Length of the whole file, or 0 if the snapshot does not exist or no longer exists.
     #[prost(uint64, tag = "4")]
     pub total: u64,
     #[prost(bytes = "bytes", tag = "5")]
@@ -12780,35 +13132,36 @@ pub struct SnapshotPiece {
     #[prost(fixed32, tag = "6")]
     pub crc: u32,
 }
-/// By what a person or a program gets into a closed cluster.
+/// The credentials with which a person or a program accesses a closed cluster.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Login {
-    /// Of the registry: HOST:PORT.
+    /// The registry's addresses, as HOST:PORT.
     #[prost(string, repeated, tag = "1")]
     pub addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// As Authority.key_hash.
+    /// See `Authority.key_hash`.
     #[prost(bytes = "bytes", tag = "2")]
     pub authority: ::prost::bytes::Bytes,
     #[prost(string, tag = "3")]
     pub name: ::prost::alloc::string::String,
-    /// For GetPass.
+    /// The secret to send in `GetPass`.
     #[prost(bytes = "bytes", tag = "4")]
     pub secret: ::prost::bytes::Bytes,
 }
-/// By what a new host gets the cluster secret, once.
+/// A single-use credential with which a new host obtains the cluster secret.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Invitation {
-    /// As in Login.
+    /// `addresses` and `authority` have the same meaning as in `Login`.
     #[prost(string, repeated, tag = "1")]
     pub addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(bytes = "bytes", tag = "2")]
     pub authority: ::prost::bytes::Bytes,
-    /// For Join.
+    /// The invitation number to send in `Join`.
     #[prost(bytes = "bytes", tag = "3")]
     pub number: ::prost::bytes::Bytes,
 }
-/// The request of `/eggs.v1.CacheService/Read`, which is answered with a stream of FetchBlockReply: the bytes in data parts, then a `crc`.
-/// An `error` with the code Busy comes first if the cache must fetch them, and ends nothing.
+/// The request of `/eggs.v1.CacheService/Read`, which is answered with a stream of FetchBlockReply: the bytes
+/// in data parts, then a `crc`. An `error` with the code Busy comes first if the cache must fetch them, and
+/// ends nothing.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReadPiece {
     #[prost(fixed64, tag = "1")]
