@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
 
-use eggs_client_core::slow_host::WritableHosts;
+use eggs_client_core::slow_hosts::WritableHosts;
 use eggs_client_core::width::Width;
 use eggs_proto::limits::{
     BLOCK_SERVICES_MAX, CLASS_CLOUD, CLASS_HDD, LEVEL, LEVEL_DRIVES, LEVEL_NEEDS, LEVEL_PAST,

@@ -6,10 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use eggs_client_core::laggards::{CompletedCall, SlowHostDetector};
 use eggs_client_core::layout::Layout;
-use eggs_client_core::pace::{TransferProgress, Wait};
-use eggs_client_core::slow_host::{AvoidedHost, SLOW_FOR, SLOW_FOR_SHORT_BLOCKS, is_long};
+use eggs_client_core::slow_hosts::{CompletedCall, HostAddress, HostStatus, TransferProgress, Wait, is_long};
 use eggs_client_core::write::WriteBlock;
 use eggs_proto::limits::BUSY_DISKS_MAX;
 use eggs_proto::{BlockId, BlockServiceId};
@@ -28,9 +26,6 @@ pub(crate) struct OutgoingBlocks {
     /// The blocks being sent, each with its block service and the number of bytes that its connection has
     /// accepted.
     blocks: BTreeMap<BlockId, (BlockServiceId, Arc<AtomicUsize>)>,
-    /// Straggler detection for each storage class.
-    stragglers: BTreeMap<u32, SlowHostDetector>,
-    slow: AvoidedHost,
 }
 
 /// A guard that counts a block as being sent until the guard is dropped.
@@ -92,16 +87,30 @@ impl ClientShared {
         self.sending.lock().blocks.values().take(most).map(|(disk, _)| disk.0).collect()
     }
 
-    /// The disks that a new span should avoid because their host is slow.
+    /// Returns this client's opinion of the host of a disk.
+    pub fn host_status(&self, disk: BlockServiceId) -> HostStatus {
+        let map = self.cached_map();
+        let Some(peer) = map.service(disk) else { return HostStatus::Healthy };
+        self.slow_hosts.lock().status(&peer.address, self.elapsed())
+    }
+
+    /// Returns the disks that a new span should avoid because their host is slow.
     pub fn slow_disks(&self, layout: Layout) -> Vec<u64> {
-        let disks = self.sending.lock().slow.avoided_disks(self.elapsed()).to_vec();
+        let disks = self.disks_of_slow_host(HostStatus::Slow);
         let can_leave = || self.cached_map().writable.can_spare_host(layout) || self.may_narrow(layout);
         if !disks.is_empty() && can_leave() { disks } else { Vec::new() }
     }
 
-    /// The disks of a host that new spans have avoided recently.
+    /// Returns the disks of a host that new spans have avoided recently.
     pub fn suspect_disks(&self) -> Vec<u64> {
-        self.sending.lock().slow.suspect_disks(self.elapsed()).to_vec()
+        self.disks_of_slow_host(HostStatus::Suspect)
+    }
+
+    fn disks_of_slow_host(&self, status_min: HostStatus) -> Vec<u64> {
+        let map = self.cached_map();
+        let hosts = self.slow_hosts.lock();
+        let slow = hosts.recently_slow(self.elapsed()).filter(|&(_, status)| status >= status_min);
+        slow.map(|(host, _)| disks_of_host(&map, host)).unwrap_or_default()
     }
 
     /// Returns whether a span may use a narrower layout to avoid a slow host. While another host is
@@ -117,8 +126,8 @@ impl ClientShared {
         let slow = self.slow_disks(layout);
         let is_only = slow.is_empty() || slow.contains(&disk.0);
         let can_leave = is_only && is_long(layout) && map.writable.can_spare_host(layout);
-        let Some(disks) = disks_of_host(&map, disk).filter(|_| can_leave) else { return false };
-        self.avoid(disks, SLOW_FOR);
+        let Some(peer) = map.service(disk).filter(|_| can_leave) else { return false };
+        self.slow_hosts.lock().record_far_behind(Arc::clone(&peer.address), self.elapsed());
         true
     }
 
@@ -131,20 +140,12 @@ impl ClientShared {
         if disks.iter().any(|&other| map.storage_class(other) != Some(class)) {
             return;
         }
-        let is_slow = self.sending.lock().stragglers.entry(class).or_default().record(&peer.address, call);
-        if is_slow && let Some(disks) = disks_of_host(&map, disk) {
-            self.avoid(disks, SLOW_FOR_SHORT_BLOCKS);
-        }
-    }
-
-    fn avoid(&self, disks: Vec<u64>, time: Duration) {
-        self.sending.lock().slow = AvoidedHost::new(disks, self.elapsed() + time);
+        self.slow_hosts.lock().record_call(&peer.address, class, call);
     }
 }
 
-fn disks_of_host(map: &Map, one: BlockServiceId) -> Option<Vec<u64>> {
-    let host = &map.service(one)?.address;
-    Some(map.disks().filter(|(_, address)| address == host).map(|(disk, _)| disk).collect())
+fn disks_of_host(map: &Map, host: &HostAddress) -> Vec<u64> {
+    map.disks().filter(|(_, address)| address == host).map(|(disk, _)| disk).collect()
 }
 
 /// Compares the progress of one span's blocks while they are being sent.
@@ -153,7 +154,7 @@ pub(crate) struct Race<'a> {
     map: Arc<Map>,
     layout: Layout,
     runners: BTreeMap<BlockId, BlockInRace>,
-    loser: Option<Vec<u64>>,
+    loser: Option<HostAddress>,
 }
 
 struct BlockInRace {
@@ -200,14 +201,14 @@ impl Race<'_> {
             self.runners.iter().map(|(&block, runner)| self.transfer(block, runner)).collect::<Vec<_>>();
         let behind = self.runners.values().zip(&transfers).filter(|(_, own)| own.is_far_behind(&transfers));
         let (runner, own) = behind.min_by_key(|(_, own)| own.host_bytes)?;
-        let now = self.shared.elapsed();
-        let is_worth_it = self.shared.sending.lock().slow.is_worth_narrowing(runner.disk, own.took, now);
+        let is_worth_it = self.shared.host_status(runner.disk).is_worth_narrowing(own.took);
         let may_narrow = is_worth_it && self.shared.may_narrow(self.layout);
         if !may_narrow && !self.map.writable.can_spare_host(self.layout) {
             return None;
         }
-        let disks = disks_of_host(&self.map, runner.disk)?;
-        self.loser = Some(disks.clone());
+        let host = &self.map.service(runner.disk)?.address;
+        let disks = disks_of_host(&self.map, host);
+        self.loser = Some(Arc::clone(host));
         self.runners.clear();
         Some(disks)
     }
@@ -215,8 +216,10 @@ impl Race<'_> {
     /// Records that the shard found a new placement that avoids these disks. If they include the slow host's
     /// disks, new spans can avoid that host too.
     pub fn has_moved(&mut self, avoided: &[u64]) {
-        if let Some(disks) = self.loser.take_if(|disks| disks.iter().all(|disk| avoided.contains(disk))) {
-            self.shared.avoid(disks, SLOW_FOR);
+        let is_avoided =
+            |host: &mut HostAddress| disks_of_host(&self.map, host).iter().all(|disk| avoided.contains(disk));
+        if let Some(host) = self.loser.take_if(is_avoided) {
+            self.shared.slow_hosts.lock().record_far_behind(host, self.shared.elapsed());
         }
     }
 

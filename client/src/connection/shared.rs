@@ -11,7 +11,7 @@ use eggs_client_core::keepalive::Keeper;
 use eggs_client_core::latency::Latencies;
 use eggs_client_core::quota::Budgets;
 use eggs_client_core::reservations::Reservations;
-use eggs_client_core::silence::Silences;
+use eggs_client_core::slow_hosts::SlowHosts;
 use eggs_proto::limits::PROTOCOL_VERSION;
 use eggs_proto::time::ClientClock;
 use eggs_proto::{BlockServiceId, ClusterId, InodeId, Time, pb};
@@ -94,8 +94,8 @@ pub(crate) struct ClientShared {
     given_up: Mutex<BTreeMap<BlockServiceId, Instant>>,
     /// Measured latencies of the block services.
     pub latencies: Mutex<Latencies>,
-    /// Tracks which block service hosts are unresponsive, by address.
-    pub silences: Mutex<Silences<Arc<str>>>,
+    /// Tracks which hosts are slow or unresponsive.
+    pub slow_hosts: Mutex<SlowHosts>,
     pub sending: Mutex<OutgoingBlocks>,
     pub read_limit: RequestLimit,
     pub write_limit: RequestLimit,
@@ -176,7 +176,7 @@ impl ClientShared {
             reported: Mutex::default(),
             given_up: Mutex::default(),
             latencies: Mutex::default(),
-            silences: Mutex::default(),
+            slow_hosts: Mutex::default(),
             sending: Mutex::default(),
             read_limit: RequestLimit::default(),
             write_limit: RequestLimit::default(),

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use eggs_client_core::laggards::{CompletedCall, End};
 use eggs_client_core::read::FetchFailure;
+use eggs_client_core::slow_hosts::{CallEnd, CompletedCall};
 use eggs_proto::limits::MESSAGE_BYTES_MAX;
 use eggs_proto::pb::{self, fetched_range, proven_block};
 use eggs_proto::{BlockError, BlockServiceId, ServiceError};
@@ -146,7 +146,7 @@ impl ClientShared {
         let ended = tokio::time::timeout(patience, writing).await;
         // A broken connection says nothing about the speed of its host.
         if !matches!(ended, Ok(Err(_))) {
-            let end = if ended.is_ok() { End::Answered } else { End::TimedOut };
+            let end = if ended.is_ok() { CallEnd::Answered } else { CallEnd::TimedOut };
             self.short_write_ended(&disks, CompletedCall { bytes, began, ended: self.elapsed(), end });
         }
         let reply: pb::WriteBlocksReply = match ended {

@@ -9,8 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use eggs_client_core::encode::Encoded;
-use eggs_client_core::laggards::{CompletedCall, End};
-use eggs_client_core::slow_host::is_long;
+use eggs_client_core::slow_hosts::{CallEnd, CompletedCall, is_long};
 use eggs_client_core::write::WriteBlock;
 use eggs_proto::pb::proven_block::Result as Proven;
 use eggs_proto::{BlockError, ServiceError, pb};
@@ -65,8 +64,12 @@ impl ClientShared {
                 let began = self.elapsed();
                 let written = self.write_block(&block, &span.slices(block.index)).await;
                 if written.is_ok() && !is_long(span.layout) {
-                    let call =
-                        CompletedCall { bytes: block.size, began, ended: self.elapsed(), end: End::Answered };
+                    let call = CompletedCall {
+                        bytes: block.size,
+                        began,
+                        ended: self.elapsed(),
+                        end: CallEnd::Answered,
+                    };
                     self.short_write_ended(&[block.service], call);
                 }
                 return vec![(block, written)];

@@ -1,12 +1,12 @@
-//! Tracks a fetch in progress: its position in its host's queue, and its progress. [`eggs_client_core::pace`]
+//! Tracks a fetch in progress: its position in its host's queue, and its progress. [`eggs_client_core::slow_hosts`]
 //! evaluates the progress.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use eggs_client_core::fetch_queue::Ticket;
-use eggs_client_core::pace::{TransferProgress, Wait};
 use eggs_client_core::read::Fetch;
+use eggs_client_core::slow_hosts::{TransferProgress, Wait};
 use eggs_wire::Traffic;
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};

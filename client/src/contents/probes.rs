@@ -8,6 +8,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use eggs_client_core::silence::LOOK_EVERY;
+use eggs_client_core::slow_hosts::HostStatus;
 use eggs_proto::{BlockServiceId, pb};
 use tokio::time::{sleep, timeout};
 
@@ -19,14 +20,13 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl ClientShared {
     pub fn is_silent(&self, service: BlockServiceId) -> bool {
-        let map = self.cached_map();
-        map.service(service).is_some_and(|peer| self.silences.lock().is_silent(&peer.address))
+        self.host_status(service) == HostStatus::Unresponsive
     }
 
     /// Returns the disks of unresponsive hosts.
     pub fn silent_disks(&self) -> Vec<u64> {
         let map = self.cached_map();
-        self.silences.lock().avoided(map.disks(), 0)
+        self.slow_hosts.lock().probes.avoided(map.disks(), 0)
     }
 
     /// Returns the disks that a new span of `blocks` blocks should avoid: the `failed` disks, and the disks
@@ -36,7 +36,7 @@ impl ClientShared {
         let usable = map
             .disks()
             .filter(|(id, _)| map.accepts_class(BlockServiceId(*id), storage_class) && !failed.contains(id));
-        let mut avoided = self.silences.lock().avoided(usable, blocks);
+        let mut avoided = self.slow_hosts.lock().probes.avoided(usable, blocks);
         avoided.extend(failed);
         avoided
     }
@@ -48,7 +48,7 @@ impl ClientShared {
         let awaited: Vec<_> =
             awaited.filter_map(|service| Some(map.service(service)?.address.clone())).collect();
         let all = map.disks().filter(|(id, _)| map.readable(BlockServiceId(*id))).map(|(_, address)| address);
-        for address in self.silences.lock().look(&awaited, all, self.elapsed()) {
+        for address in self.slow_hosts.lock().probes.look(&awaited, all, self.elapsed()) {
             tokio::spawn(probe_until_answered(Arc::downgrade(self), address));
         }
     }
@@ -76,7 +76,7 @@ async fn probe_until_answered(weak: Weak<ClientShared>, address: Arc<str>) {
     while let Some(shared) = weak.upgrade() {
         let Some(peer) = shared.cached_map().block_peers().into_iter().find(|peer| peer.address == address)
         else {
-            return shared.silences.lock().forget(&address);
+            return shared.slow_hosts.lock().probes.forget(&address);
         };
         let nothing = pb::FetchBlocksRequest { header: Some(shared.header()), ranges: Vec::new() };
         drop(shared);
@@ -86,9 +86,9 @@ async fn probe_until_answered(weak: Weak<ClientShared>, address: Arc<str>) {
         let is_answered = reply.is_ok_and(|reply| reply.err().is_none_or(|status| status.source().is_none()));
         let Some(shared) = weak.upgrade() else { return };
         if is_answered {
-            return shared.silences.lock().answered(&address, shared.elapsed());
+            return shared.slow_hosts.lock().probes.answered(&address, shared.elapsed());
         }
-        let pause = shared.silences.lock().failed(&address);
+        let pause = shared.slow_hosts.lock().probes.failed(&address);
         drop(shared);
         sleep(pause).await;
     }

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use eggs_client_core::fetch_queue::{LONG_FETCH_BYTES, Source, passed_over};
-use eggs_client_core::pace::TransferProgress;
 use eggs_client_core::read::{Fetch, Standing};
 use eggs_client_core::silence::LOOK_EVERY;
+use eggs_client_core::slow_hosts::TransferProgress;
 use eggs_client_core::span::{Body, StoredSpan};
 use eggs_proto::BlockServiceId;
 use eggs_proto::limits::CLASS_HDD;

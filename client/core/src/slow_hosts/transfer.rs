@@ -11,7 +11,7 @@ use std::time::Duration;
 const BEHIND_FACTOR: f64 = 3.0;
 /// Minimum duration of a transfer before its rate is compared. Earlier rates mostly reflect connection
 /// startup.
-pub const COMPARED_AFTER: Duration = Duration::from_millis(800);
+const COMPARED_AFTER: Duration = Duration::from_millis(800);
 /// A host sends its replies in turns, so a fetch counts as skipped once the host has sent `TURNS` times the
 /// bytes that all running fetches have requested.
 const TURNS: u64 = 2;
@@ -31,16 +31,19 @@ impl TransferProgress {
         self.host_bytes.max(self.done) as f64 / self.took.as_secs_f64().max(1e-6)
     }
 
+    /// Returns whether this transfer's host is more than `factor` times slower than most hosts of `others`.
+    pub(super) fn is_slower_than(&self, others: &[TransferProgress], factor: f64) -> bool {
+        let faster = others.iter().filter(|other| other.rate() > factor * self.rate()).count();
+        2 * faster > others.len()
+    }
+
     /// Returns whether it would be faster to start over on a host as fast as the hosts of `others`.
     pub fn is_far_behind(&self, others: &[TransferProgress]) -> bool {
-        if self.took < COMPARED_AFTER || others.is_empty() {
+        let remaining = self.length.saturating_sub(self.done);
+        if self.took < COMPARED_AFTER || remaining == 0 {
             return false;
         }
-        let mut rates = others.iter().map(TransferProgress::rate).collect::<Vec<_>>();
-        rates.sort_unstable_by(f64::total_cmp);
-        let usual = rates[(rates.len() - 1) / 2];
-        self.length.saturating_sub(self.done) as f64 * usual
-            > BEHIND_FACTOR * self.length as f64 * self.rate()
+        self.is_slower_than(others, BEHIND_FACTOR * self.length as f64 / remaining as f64)
     }
 }
 

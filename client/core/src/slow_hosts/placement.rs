@@ -1,26 +1,9 @@
-//! Tracks the slow host that a client's new blocks avoid, and decides whether a span can do without it
-//! (CL-22). Only one host is avoided at a time.
-//!
-//! Times are measured from an arbitrary instant that the driver chooses.
-
-use std::time::Duration;
-
-use eggs_proto::BlockServiceId;
+//! Decides whether a span can do without a slow host (CL-22).
 
 use crate::layout::Layout;
 
 /// Minimum size of a block whose progress shows the speed of its host. Smaller blocks fit into buffers.
 const LONG_BLOCK_BYTES: u32 = 512 << 10;
-/// How long new spans avoid a host that was far behind. After that, a span tests the host again.
-pub const SLOW_FOR: Duration = Duration::from_secs(15);
-/// Replaces `SLOW_FOR` for small blocks, with which detecting a slow host again takes much longer.
-pub const SLOW_FOR_SHORT_BLOCKS: Duration = Duration::from_secs(90);
-/// Minimum delay that justifies a narrower layout. A small cluster can only avoid a host with a narrower
-/// layout, which janitors must re-encode later, and a short stall is not worth that.
-const NARROWS_AFTER: Duration = Duration::from_secs(2);
-/// How long a host stays suspect after it was avoided. A suspect host justifies a narrower layout without
-/// waiting for `NARROWS_AFTER`.
-const SUSPECT_FOR: Duration = Duration::from_secs(60);
 /// Minimum number of hosts for leaving one out. With fewer hosts, the span would not survive the loss of
 /// another.
 const HOSTS_MIN: usize = 3;
@@ -56,33 +39,6 @@ impl WritableHosts {
     }
 }
 
-/// The host that was most recently far behind.
-#[derive(Debug, Default)]
-pub struct AvoidedHost {
-    disks: Vec<u64>,
-    until: Duration,
-}
-
-impl AvoidedHost {
-    pub fn new(disks: Vec<u64>, until: Duration) -> AvoidedHost {
-        AvoidedHost { disks, until }
-    }
-
-    /// Returns the host's disks while it is avoided and for `SUSPECT_FOR` afterwards.
-    pub fn suspect_disks(&self, now: Duration) -> &[u64] {
-        if now < self.until + SUSPECT_FOR { &self.disks } else { &[] }
-    }
-
-    pub fn avoided_disks(&self, now: Duration) -> &[u64] {
-        if now < self.until { &self.disks } else { &[] }
-    }
-
-    /// Returns whether a block that is far behind after `took` justifies a narrower layout.
-    pub fn is_worth_narrowing(&self, disk: BlockServiceId, took: Duration, now: Duration) -> bool {
-        self.suspect_disks(now).contains(&disk.0) || took >= NARROWS_AFTER
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use eggs_proto::pb::{Fit, Fitting};
@@ -103,19 +59,6 @@ mod tests {
         ] {
             let writable = WritableHosts { hosts, drives, has_ample_space };
             assert_eq!((writable.can_spare_host(layout), writable.may_narrow(layout)), expected, "{what}");
-        }
-    }
-
-    #[test]
-    fn a_host_is_avoided_for_a_while_and_then_stays_suspect() {
-        let seconds = Duration::from_secs;
-        let slow = AvoidedHost::new(vec![1, 2], seconds(15));
-        assert_eq!(slow.avoided_disks(seconds(14)), [1, 2]);
-        assert!(slow.avoided_disks(seconds(15)).is_empty());
-        for (disk, took, now, expected) in
-            [(1, 1, 20, true), (3, 1, 20, false), (1, 1, 80, false), (3, 2, 80, true)]
-        {
-            assert_eq!(slow.is_worth_narrowing(BlockServiceId(disk), seconds(took), seconds(now)), expected);
         }
     }
 }
