@@ -6,7 +6,6 @@
 //! another disk is lost, or the shares change. A disk is empty if a round of the first janitor finds nothing
 //! of any share on it, and no span that is being written there (JA-11).
 
-mod helping;
 mod lagging;
 pub(crate) mod scan;
 pub(crate) mod span;
@@ -59,6 +58,8 @@ pub(crate) async fn run(context: &Arc<Context>) {
     let mut lost = LostSpans::default();
     let mut pause = PAUSE;
     let mut was_first = false;
+    // Nothing increments this counter, but scripts written for 0.5.0 may read it.
+    metrics::counter!("eggs_janitor_helped_blocks_total").increment(0);
     loop {
         let share = context.share();
         let disks = context.disks();
@@ -102,7 +103,7 @@ pub(crate) async fn run(context: &Arc<Context>) {
         let round = Round::new(context, share, disks, tallies, fresh, no_room);
         let before = finished(&context.map.get());
         let (nothing_on, found) = tokio::select! {
-            ended = round.go_and_help(&services) => ended,
+            ended = round.go(&services) => ended,
             never = round.yielding.watch(context) => match never {},
             never = round.watch_for_lag() => match never {},
         };
@@ -116,7 +117,7 @@ pub(crate) async fn run(context: &Arc<Context>) {
         let Progress { done, failed, lost: mut lost_now, .. } = progress;
         tallies = progress.tallies;
         no_room = std::mem::take(&mut *round.no_room.lock());
-        if found.is_err() || round.is_overtaken() || progress.is_cut_short {
+        if found.is_err() || round.is_overtaken() {
             lost_now.extend(&lost);
         }
         let worst = worst_disk(&context.map.get()).and_then(|disk| tallies.get(&disk));
@@ -188,8 +189,6 @@ struct Progress {
     failed: u64,
     /// The longest block that was found.
     block_bytes_max: u64,
-    /// The queue was dropped for a new count.
-    is_cut_short: bool,
     /// Disks on which something is still being written.
     waiting: BTreeMap<BlockServiceId, String>,
 }
@@ -233,18 +232,6 @@ impl Round {
         })
     }
 
-    /// As [`Round::go`], and then helps the others if nothing of its own is left.
-    async fn go_and_help(
-        self: &Arc<Self>,
-        services: &[BlockServiceId],
-    ) -> (Vec<BlockServiceId>, Result<(), ClientError>) {
-        let (nothing_on, found) = self.go(services).await;
-        if self.share.count() > 1 && self.own_spans_left() == 0 && !self.is_overtaken() {
-            self.help().await;
-        }
-        (nothing_on, found)
-    }
-
     /// Searches and repairs. Returns the disks on which nothing was found, and an error if something did not
     /// answer.
     async fn go(
@@ -261,7 +248,6 @@ impl Round {
             found = self.find(services) => (found, false),
             () = &mut overtaken => ((Vec::new(), Ok(())), true),
         };
-        let search_took = self.began.elapsed();
         loop {
             if over {
                 *self.queue.lock() = Queue::default();
@@ -271,10 +257,6 @@ impl Round {
             tokio::select! {
                 ended = workers.join_next() => if ended.is_none() { break },
                 () = &mut overtaken, if !over => over = true,
-                () = tokio::time::sleep(LOOK), if !over => {
-                    over = self.should_recount(search_took);
-                    self.progress.lock().is_cut_short = over;
-                }
             }
         }
         let findings = std::mem::take(&mut *self.findings.lock());
@@ -479,7 +461,7 @@ impl Round {
                         if fixed.lost {
                             tally.not_done(found.saturating_sub(bytes), &Left::Lost);
                         } else {
-                            // The span may have been purged, or repaired by its deputy.
+                            // The span may have been purged, or repaired by a janitor that had this share before.
                             tally.bytes_left = tally.bytes_left.saturating_sub(found.saturating_sub(bytes));
                             tally.left = tally.left.saturating_sub(1);
                             tally.done += u64::from(!fixed.replaced.is_empty());

@@ -35,8 +35,8 @@
 //!   of its span than the one it leaves. So every move leaves fewer pairs of blocks that share a domain, and
 //!   rebalancing adds no pairs. Or it moves to such a drive, without making a pair in a domain. Spans that
 //!   need repair, or have blocks that are away, do not move.
-//! - **JA-10** For any number of janitors, each span is in exactly one share, and has one other janitor as
-//!   its deputy. While shares change, work may wait or be done twice, and nothing else.
+//! - **JA-10** For any number of janitors, each span is in exactly one share. While shares change, work may
+//!   wait or be done twice, and nothing else.
 //! - **JA-11** A janitor calls a disk empty only if it has itself listed the disk's files of all shares in
 //!   all shards, and none of them needs the disk.
 //! - **JA-9** From level 3 on, spreading reads only files of shapes that the disks may improve, exposed ones

@@ -123,19 +123,6 @@ impl Share {
         self.has_at(InodeId(file.file), if file.blocks > LONG_FILE_BLOCKS { offset } else { 0 })
     }
 
-    /// Whether this janitor helps with a span of another share, once its own are repaired. Each span has one
-    /// such deputy, so the work of a slow janitor is divided evenly.
-    pub fn is_deputy_for(self, file: &pb::ServiceFile, offset: u64) -> bool {
-        let id = InodeId(file.file);
-        let parts = u64::from(self.per_shard());
-        if parts < 2 {
-            return false;
-        }
-        let owner = mix(mix(id.0) ^ if file.blocks > LONG_FILE_BLOCKS { offset } else { 0 }) % parts;
-        let step = 1 + mix(mix(!id.0) ^ if file.blocks > 1 { offset } else { 0 }) % (parts - 1);
-        self.has_part(id.shard(), ((owner + step) % parts) as u32)
-    }
-
     /// This janitor's part of an amount that is meant for all of them, rounded up.
     pub fn part_of(self, amount: u64) -> u64 {
         amount.div_ceil(u64::from(self.count()))
@@ -178,17 +165,11 @@ pub struct Search {
     share: Share,
     has_found: bool,
     is_in_doubt: bool,
-    is_of_deputy: bool,
 }
 
 impl Search {
     pub fn new(share: Share) -> Search {
-        Search { share, has_found: false, is_in_doubt: false, is_of_deputy: false }
-    }
-
-    /// Takes the spans that the janitor [is the deputy for](Share::is_deputy_for), and calls no disk empty.
-    pub fn of_deputy(share: Share) -> Search {
-        Search { is_in_doubt: true, is_of_deputy: true, ..Search::new(share) }
+        Search { share, has_found: false, is_in_doubt: false }
     }
 
     /// Whether the next page of this shard is needed.
@@ -202,9 +183,6 @@ impl Search {
         if !file.published && file.expired {
             return false;
         }
-        if self.is_of_deputy {
-            return file.published && (file.blocks > 1 || self.share.is_deputy_for(file, 0));
-        }
         if self.share.has_some_of(file) {
             return true;
         }
@@ -216,11 +194,7 @@ impl Search {
     /// Notes a span with a block on the disk, and returns whether this janitor repairs it.
     pub fn takes(&mut self, file: &pb::ServiceFile, offset: u64) -> bool {
         self.has_found = true;
-        if self.is_of_deputy {
-            self.share.is_deputy_for(file, offset)
-        } else {
-            self.share.has_span(file, offset)
-        }
+        self.share.has_span(file, offset)
     }
 
     /// Notes that the disk may have more: a shard has not answered, or a writer must be awaited.

@@ -171,26 +171,6 @@ fn the_chosen_janitor_does_all_upkeep_unless_the_registry_divides_it() {
 }
 
 #[test]
-fn each_span_has_one_deputy_which_is_not_its_owner() {
-    for (count, blocks) in [(2, 1), (3, 5), (12, 1), (12, 5), (12, 1000)] {
-        let mut deputies = std::collections::BTreeSet::new();
-        for number in 1..2000 {
-            let file = listed(0, number, blocks);
-            let takes = |&share: &Share| {
-                let mut search = Search::of_deputy(share);
-                search.reads(&file) && search.takes(&file, number << 20)
-            };
-            let [deputy] = shares(count).filter(takes).collect::<Vec<_>>()[..] else {
-                panic!("{count}: {file:?}")
-            };
-            assert!(!deputy.has_span(&file, number << 20));
-            deputies.extend(Share::new(0, count).has_span(&file, number << 20).then_some(deputy.index));
-        }
-        assert_eq!(deputies.len() as u32, count.min(8) - 1);
-    }
-}
-
-#[test]
 fn a_slow_janitor_wants_relief_until_the_repair_ends_or_its_time_is_over() {
     let mut headway = Headway::default();
     let now = Time(1);

@@ -102,6 +102,6 @@ mod tests {
         second.bytes_left = 200;
         assert_eq!((second.was_counted, second.bytes_total()), (true, 1000));
         second.end_count();
-        assert_eq!(second.bytes_total(), 300, "deputies have done the rest");
+        assert_eq!(second.bytes_total(), 300, "other janitors have done the rest");
     }
 }

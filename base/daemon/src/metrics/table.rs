@@ -240,7 +240,7 @@ sections! {
     }
     "Repair and checks: eggs-janitor" {
         Counter "eggs_janitor_helped_blocks_total" [] "blocks":
-            "Blocks that a janitor has repaired for a slower one";
+            "Always 0. A janitor that is too slow gives up its share, and other janitors count those blocks as repaired";
         Counter "eggs_janitor_repaired_blocks_total" [] "blocks":
             "Blocks that were written again on another disk, to repair, to empty a disk, to balance or to spread";
         Counter "eggs_janitor_repaired_bytes_total" [] "bytes":

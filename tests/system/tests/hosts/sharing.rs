@@ -235,14 +235,6 @@ fn losing_a_host_with_a_slow_janitor() -> Cluster {
 }
 
 #[test]
-fn deputies_repair_the_share_of_a_slow_janitor() {
-    let mut cluster = losing_a_host_with_a_slow_janitor();
-    cluster.until_empty("blockd-b", 2 * TOO_LONG);
-    cluster.janitors = &JANITORS[..2];
-    assert!(cluster.counters("eggs_janitor_helped_blocks_total").iter().sum::<u64>() > 0);
-}
-
-#[test]
 fn the_share_of_a_janitor_that_hangs_is_repaired_before_the_disks_are_called_empty() {
     let mut cluster = losing_a_host_with_a_slow_janitor();
     until("the slow one has done a part of its share", TOO_LONG, || {
