@@ -222,7 +222,7 @@ impl Client {
     /// # Errors
     /// While the cluster doubts its clocks, since the lock could end much too early or late.
     pub async fn sure_date(&self) -> Result<Time> {
-        use eggs_proto::doubt::{self, Doubt};
+        use eggs_rules::doubt::{self, Doubt};
         let mut doubts = doubt::all(&self.cluster_map().await?).into_iter();
         match doubts.find(|doubt| matches!(doubt, Doubt::ClockJump(_) | Doubt::Lead(_))) {
             Some(doubt) => Err(ClientError::Invalid(format!(

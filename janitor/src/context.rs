@@ -17,12 +17,12 @@ use eggs_janitor_core::share::Headway;
 use eggs_janitor_core::tiers::{Spent, Step};
 use eggs_janitor_core::totals::Propagated;
 use eggs_janitor_core::{Disks, Share};
-use eggs_proto::doubt::DestructiveWork;
 use eggs_proto::limits::{GRACE, LEVEL_LOANS, LEVEL_MOVES_IN_WRITING, LEVEL_PAST, NOTHING_AT_RISK};
 use eggs_proto::pb::JanitorTaskKind::{JanitorTaskCollect, JanitorTaskRepair};
 use eggs_proto::pb::registry_reply::Result as Answer;
 use eggs_proto::pb::registry_request::Op;
 use eggs_proto::{BlockServiceId, ShardId, Time, flags, pb};
+use eggs_rules::doubt::DestructiveWork;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 

@@ -18,10 +18,10 @@ use eggs_client::{Census, ClientError};
 use eggs_janitor_core::expiry::Expiry;
 use eggs_janitor_core::places::Places;
 use eggs_janitor_core::tiers::Pace;
-use eggs_proto::doubt::DestructiveWork;
 use eggs_proto::limits::LEVEL_NEEDS;
 use eggs_proto::retention::ALL_TIME;
 use eggs_proto::{InodeId, ShardId, Time, pb};
+use eggs_rules::doubt::DestructiveWork;
 use eggs_s3_core::key::UPLOADS;
 use futures_util::{StreamExt as _, stream};
 

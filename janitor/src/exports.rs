@@ -26,11 +26,11 @@ use eggs_janitor_core::exports::{
     Entries, WAIT_MAX, WATCHED_FOR, is_assigned, is_foreign, is_in_transition, watched_for,
 };
 use eggs_proto::backups;
-use eggs_proto::doubt::DestructiveWork;
 use eggs_proto::limits::{LEVEL_DRIVES, LEVEL_NEEDS, LEVEL_TIERS, PATH_BYTES_MAX};
 use eggs_proto::pb::ExportOutcome;
 use eggs_proto::tiers::birthmarks;
 use eggs_proto::{InodeId, Time, pb};
+use eggs_rules::doubt::DestructiveWork;
 use eggs_trees::{DirectoryPaths, ErrorKind, Event, Observer, Trees, has_file};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, sleep, sleep_until};

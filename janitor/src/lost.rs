@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 
 use eggs_janitor_core::lost::{Limits, Watch, count_hosts, silent};
 use eggs_janitor_core::{Disks, Presence, gate};
-use eggs_proto::doubt::DestructiveWork;
 use eggs_proto::pb::registry_request::Op;
 use eggs_proto::text::count;
 use eggs_proto::{BlockServiceId, Time, flags, pb};
+use eggs_rules::doubt::DestructiveWork;
 
 use crate::context::Context;
 

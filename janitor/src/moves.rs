@@ -8,10 +8,10 @@ use std::time::Duration;
 use eggs_client::internal::Internal;
 use eggs_client::upkeep::DirectoryEntry;
 use eggs_client::{ClientError, Replace};
-use eggs_proto::doubt::DestructiveWork;
 use eggs_proto::limits::LEVEL_DRIVES;
 use eggs_proto::names::{MOVER, MOVER_KEY, MOVING};
 use eggs_proto::{InodeId, ShardId, pb};
+use eggs_rules::doubt::DestructiveWork;
 
 use crate::aging::tops_of;
 use crate::context::Context;

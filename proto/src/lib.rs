@@ -13,19 +13,14 @@ pub mod backups;
 pub mod balance;
 #[doc(hidden)]
 pub mod calendar;
-#[doc(hidden)]
-pub mod clock;
 #[cfg(feature = "rpc")]
 #[doc(hidden)]
 pub mod codec;
 mod counted_paths;
 pub mod credit;
 mod disk_scrub;
-#[doc(hidden)]
-pub mod doubt;
 pub mod errors;
 pub mod flags;
-pub mod hardware;
 pub mod ids;
 pub mod lease;
 pub mod level;
@@ -48,6 +43,8 @@ pub mod reigns;
 pub mod retention;
 pub mod room;
 pub mod settings;
+#[doc(hidden)]
+pub mod shapes;
 pub mod special_file;
 pub mod spread;
 pub mod text;

@@ -9,7 +9,7 @@ use crate::steps::cargo;
 /// A crate may import only crates of earlier ranks.
 const RANKS: &[&[&str]] = &[
     &["eggs-proto", "eggs-glob"],
-    &["eggs-machine", "eggs-client-core"],
+    &["eggs-machine", "eggs-client-core", "eggs-rules"],
     &[
         "eggs-backup-core",
         "eggs-blockd-core",
@@ -135,7 +135,8 @@ fn may_import(name: &str, import: &str) -> bool {
 
 /// Whether a crate only decides: the same input gives the same output on every machine.
 fn is_pure(name: &str) -> bool {
-    name.ends_with("-core") || ["eggs-proto", "eggs-machine", "eggs-crossdir-model"].contains(&name)
+    name.ends_with("-core")
+        || ["eggs-proto", "eggs-rules", "eggs-machine", "eggs-crossdir-model"].contains(&name)
 }
 
 fn wrong(packages: &[Package]) -> Vec<String> {

@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use eggs_proto::doubt::DestructiveWork;
 use eggs_proto::limits::LEVEL_DRIVES;
 use eggs_proto::tiers::REIGNS_MAX;
 use eggs_proto::{BlockServiceId, ClusterId, GroupId, Time, backups, pb};
+use eggs_rules::doubt::DestructiveWork;
 
 use crate::error::BackupError;
 use crate::source::BackupSource;

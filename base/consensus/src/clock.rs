@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use eggs_daemon::clock::reading;
-use eggs_proto::clock::GuardedClock;
 use eggs_proto::{Message as _, Time, pb};
+use eggs_rules::clock::GuardedClock;
 use parking_lot::{Mutex, MutexGuard};
 
 const FILE: &str = "clock";

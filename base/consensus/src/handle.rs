@@ -8,8 +8,8 @@ use bytes::Bytes;
 use eggs_consensus_core::{GroupId, GroupStatus};
 use eggs_daemon::Secret;
 use eggs_machine::Table;
-use eggs_proto::clock::GuardedClock;
 use eggs_proto::{ClusterId, SessionId, StoreId, Time, pb};
+use eggs_rules::clock::GuardedClock;
 use tokio::sync::{oneshot, watch};
 
 use crate::error::ConsensusError;

@@ -3,7 +3,7 @@
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use eggs_proto::Time;
-use eggs_proto::clock::ClockReading;
+use eggs_rules::clock::ClockReading;
 
 /// Returns the wall clock time, or 1 ns after the epoch if the clock is set to an earlier time.
 pub fn wall() -> Time {
@@ -11,7 +11,7 @@ pub fn wall() -> Time {
     Time(u64::try_from(nanos).unwrap_or(u64::MAX).max(1))
 }
 
-/// Reads the host's wall clock and steady clock, for a [`GuardedClock`](eggs_proto::clock::GuardedClock).
+/// Reads the host's wall clock and steady clock, for a [`GuardedClock`](eggs_rules::clock::GuardedClock).
 pub fn reading() -> ClockReading {
     ClockReading { wall: wall(), steady: eggs_wire::boot_time() }
 }

@@ -45,7 +45,7 @@ impl ChaosReply {
                 reply.entry(never, &attr(file, &found), Generation(0));
             }
             (ChaosReply::Attr(reply), Answer::Attributes(file, found)) => {
-                reply.attr(never, &attr(file, &found))
+                reply.attr(never, &attr(file, &found));
             }
             (ChaosReply::Create(reply), Answer::Created(file, found, handle)) => {
                 reply.created(never, &attr(file, &found), Generation(0), FileHandle(handle), direct);

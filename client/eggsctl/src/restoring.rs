@@ -23,7 +23,7 @@ pub async fn with_progress<T>(progress: &RestoreProgress, work: impl Future<Outp
             Ok(done) => return done,
             Err(_) if began.elapsed() < SHOWN_AFTER => {}
             Err(_) => {
-                line.get_or_insert_with(ProgressLine::start).say(&words(progress.counts(), began.elapsed()))
+                line.get_or_insert_with(ProgressLine::start).say(&words(progress.counts(), began.elapsed()));
             }
         }
     }

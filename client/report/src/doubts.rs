@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use eggs_client::{Client, ClientError};
 use eggs_proto::backups;
-use eggs_proto::doubt::{self, Doubt};
 use eggs_proto::pb::change_backups::Change;
+use eggs_rules::doubt::{self, Doubt};
 
 use crate::{Error, Result, heard_map};
 

@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 
 use eggs_client::Client;
-use eggs_proto::hardware::{DiskPool, Hardware};
 use eggs_proto::pb::{BlockServiceInfo, ClusterMapReply, Policies};
 use eggs_proto::text::count;
 use eggs_proto::{InodeId, flags, policy};
+use eggs_rules::hardware::{DiskPool, Hardware};
 use eggs_shuckle_core::targets::{self, LossesEffect};
 use eggs_trees::policy::{shortages, survival};
 

@@ -1,7 +1,7 @@
 //! Capacity and free space of a cluster's disks.
 
-use eggs_proto::hardware::Hardware;
 use eggs_proto::{flags, pb, policy};
+use eggs_rules::hardware::Hardware;
 
 use crate::Client;
 use crate::error::Result;

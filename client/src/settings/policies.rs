@@ -93,7 +93,7 @@ impl SinglePolicy {
     pub fn add_to(&self, policies: &mut Policies) {
         match *self {
             SinglePolicy::Kept(_, kept) => {
-                policies.retention.get_or_insert_default().kept = Some(kept.to_wire())
+                policies.retention.get_or_insert_default().kept = Some(kept.to_wire());
             }
             SinglePolicy::Locked(locked) => {
                 policies.retention.get_or_insert_default().kept.get_or_insert_default().locked = Some(locked);

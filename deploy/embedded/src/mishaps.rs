@@ -8,9 +8,9 @@ use eggs_backup_core::place;
 use eggs_blockd::offline::OfflineDisk;
 use eggs_consensus::{Options, last_running, survivors};
 use eggs_daemon::DataDirectory;
-use eggs_proto::clock::STEP_MAX;
 use eggs_proto::text::utc_minute;
 use eggs_proto::{ClusterId, GroupId, Time, pb};
+use eggs_rules::clock::STEP_MAX;
 use futures_util::FutureExt as _;
 
 use crate::error::{StartError, refused};

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use eggs_proto::hardware::Hardware;
 use eggs_proto::{BlockServiceId, address, flags, pb, spread};
+use eggs_rules::hardware::Hardware;
 
 /// Whether a disk's blocks can be had.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

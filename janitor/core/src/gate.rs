@@ -7,9 +7,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use eggs_proto::doubt::DestructiveWork;
-use eggs_proto::hardware::DiskPool;
 use eggs_proto::{BlockServiceId, Time, backups, pb};
+use eggs_rules::doubt::DestructiveWork;
+use eggs_rules::hardware::DiskPool;
 
 use crate::disks::{Disk, Disks, Presence};
 use crate::lost::{Limits, Verdict, Watch, silent};
@@ -58,13 +58,14 @@ fn can_rebuild_from(
     let Some(spans) = &map.spans else { return true };
     let counts = spans.counts.iter().flat_map(|counts| &counts.shapes);
     let mut shapes = counts.filter_map(|count| count.shape.as_ref());
-    shapes.any(|shape| shape.pool().has(class) && can_rebuild(shape, disks, given_up))
+    shapes.any(|shape| DiskPool::of_shape(shape).has(class) && can_rebuild(shape, disks, given_up))
 }
 
 /// Whether a span of this shape with blocks on the missing disks can be rebuilt. `given_up` has the disks
 /// that are gone and still hold blocks. Spans have already left the other written-off disks.
 fn can_rebuild(shape: &pb::Shape, disks: &Disks, given_up: &BTreeSet<BlockServiceId>) -> bool {
-    let pool = if shape.is_fitted() { shape.pool() } else { DiskPool::Class(shape.storage_class) };
+    let pool =
+        if shape.is_fitted() { DiskPool::of_shape(shape) } else { DiskPool::Class(shape.storage_class) };
     // A fitted span needs a drive for each block, and any other only a disk.
     let places = |counts: &dyn Fn(BlockServiceId, &Disk) -> bool| {
         let ids = disks
@@ -85,7 +86,7 @@ fn can_rebuild(shape: &pb::Shape, disks: &Disks, given_up: &BTreeSet<BlockServic
 /// as many drives as it was written for, or else as many as the target asks for.
 pub fn allows_layout(span: &pb::Span, layout: pb::SpanLayout, disks: &Disks) -> bool {
     disks.shape(span).is_some_and(|shape| {
-        let target = disks.hardware().goal(shape.pool()).parity;
+        let target = disks.hardware().goal(DiskPool::of_shape(&shape)).parity;
         shape.is_fitted() && layout.parity >= shape.spare_drives().min(target)
     })
 }
@@ -130,7 +131,7 @@ pub fn allows_sweep_of_disk(map: &pb::ClusterMapReply) -> bool {
 #[cfg(test)]
 mod tests {
     use eggs_proto::flags::{DECOMMISSIONED, LOST, WRITTEN_OFF};
-    use eggs_proto::hardware::Hardware;
+    use eggs_rules::hardware::Hardware;
 
     use super::*;
 

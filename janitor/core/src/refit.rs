@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use eggs_client_core::needs::redundancy::Claim;
-use eggs_proto::hardware::{Fitted, Hardware};
 use eggs_proto::{BlockId, BlockServiceId, credit, pb, policy, totals};
+use eggs_rules::hardware::{DiskPool, Fitted, Hardware};
 
 use crate::disks::Disks;
 use crate::gate;
@@ -54,7 +54,7 @@ pub fn parity_min(span: &pb::Span, claims: &[Claim], disks: &Disks) -> u32 {
     let Some(shape) = disks.shape(span) else { return 0 };
     let asked = |claim: &Claim| match &claim.policies {
         Some(policies) => credit::parity_min(totals::quotas(policies)),
-        None => disks.hardware().drives(shape.pool()).saturating_sub(1),
+        None => disks.hardware().drives(DiskPool::of_shape(&shape)).saturating_sub(1),
     };
     claims.iter().map(asked).max().unwrap_or(0).min(shape.parity)
 }

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use eggs_client_core::layout::Storage;
 use eggs_client_core::needs::redundancy::{Claim, back_on_disks};
-use eggs_proto::hardware::FitRequest;
 use eggs_proto::policy::class_name;
 use eggs_proto::{BlockServiceId, Time, flags, pb};
+use eggs_rules::hardware::FitRequest;
 
 use crate::disks::{Disk, Disks, Presence};
 use crate::snapshots::day;

@@ -2,8 +2,8 @@
 //! before it was compared with the cluster (BK-8).
 
 use eggs_backup_core::{BackupError, BackupSource as _, choose, lines, place};
-use eggs_proto::doubt::DestructiveWork;
 use eggs_proto::{BlockServiceId, Time, pb};
+use eggs_rules::doubt::DestructiveWork;
 
 use super::{INTERVAL, note_if_ahead};
 use crate::context::Context;

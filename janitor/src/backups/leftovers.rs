@@ -10,10 +10,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use eggs_backup_core::{BackupError, BackupSource as _, PlaceListing, place};
-use eggs_proto::doubt::DestructiveWork;
 use eggs_proto::pb::change_backups::Change;
 use eggs_proto::pb::registry_request::Op;
 use eggs_proto::{BlockId, BlockServiceId, ShardId, flags, pb};
+use eggs_rules::doubt::DestructiveWork;
 
 use crate::context::Context;
 use crate::unknown_blocks::{erase, next_page};

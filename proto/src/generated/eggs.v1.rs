@@ -929,7 +929,7 @@ impl TicketKind {
         }
     }
 }
-/// What the cluster may choose for a span, now and later (`eggs_proto::hardware`). Only exact spans exist
+/// What the cluster may choose for a span, now and later (`eggs_rules::hardware`). Only exact spans exist
 /// below level 5.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -6505,7 +6505,7 @@ pub mod crossdir_service_server {
     }
 }
 /// Conditions that the registry has observed and that suspend destructive work. The rules are in
-/// `eggs_proto::doubt`.
+/// `eggs_rules::doubt`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Doubts {
     /// Size of a clock jump on most hosts that the cluster has not followed. Rounded to minutes, like

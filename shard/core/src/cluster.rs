@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 
 use eggs_proto::access::Role;
-use eggs_proto::hardware::{DiskPool, Hardware};
 use eggs_proto::limits::GRACE;
 use eggs_proto::room::FullHosts;
 use eggs_proto::{BlockServiceId, ServiceError as _, ShardError, backups, balance, flags, mac, pb, spread};
+use eggs_rules::hardware::{DiskPool, Hardware};
 
 /// The room that placement assumes of every bucket.
 const BUCKET_ROOM: u64 = 1 << 50;

@@ -1,11 +1,11 @@
 //! Asks the model of the hardware how a fitted span is stored now, and turns its answer into what placement
 //! needs (SH-32).
 
-use eggs_proto::hardware::{DiskPool, FaultTolerance, FitRequest, Fitted, SLOW_SHARE, Shortage};
 use eggs_proto::limits::{CLASS_CLOUD, PARITY_BLOCKS_MAX};
 use eggs_proto::policy::DEFAULT_SPAN_BYTES;
 use eggs_proto::text::count;
 use eggs_proto::{ServiceError, ShardError, pb};
+use eggs_rules::hardware::{DiskPool, FaultTolerance, FitRequest, Fitted, SLOW_SHARE, Shortage};
 
 use crate::cluster::Cluster;
 use crate::placement::{self, Wanted};

@@ -18,9 +18,9 @@
 use std::collections::BTreeMap;
 
 use eggs_proto::ShardError;
-use eggs_proto::hardware::{DiskPool, SLOW_SHARE};
 use eggs_proto::limits::{CLASS_CLOUD, DISK_RESERVE_SHARE};
 use eggs_proto::policy::class_name;
+use eggs_rules::hardware::{DiskPool, SLOW_SHARE};
 
 use crate::cluster::{Candidate, Cluster, Domain};
 

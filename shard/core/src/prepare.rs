@@ -3,7 +3,6 @@
 
 use bytes::Bytes;
 use eggs_machine::{ByRef, Table, TableError};
-use eggs_proto::hardware::{DiskPool, FitRequest};
 use eggs_proto::limits::{
     BATCH_OPS_MAX, BUSY_DISKS_MAX, LEVEL_NEEDS, LEVEL_PLACEHOLDERS, MESSAGE_BYTES_MAX, WRITE_PIECES_MAX,
 };
@@ -11,6 +10,7 @@ use eggs_proto::pb::swap_span::Change as SpanChange;
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::policy::layout_name;
 use eggs_proto::{BlockId, BlockServiceId, Message, ServiceError, ShardError, ShardId, Time, mac, pb};
+use eggs_rules::hardware::{DiskPool, FitRequest};
 
 use crate::cluster::Cluster;
 use crate::context::{Stop, local, read_meta};

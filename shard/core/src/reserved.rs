@@ -6,10 +6,10 @@
 //! the leader checks the disks again when the file is linked.
 
 use eggs_machine::Table;
-use eggs_proto::hardware::DiskPool;
 use eggs_proto::limits::{CLASS_CLOUD, DATA_BLOCKS_MAX, PARITY_BLOCKS_MAX, RESERVED_BLOCK_BYTES_MAX};
 use eggs_proto::policy::DEFAULT_MIRROR_BYTES;
 use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, Time, pb};
+use eggs_rules::hardware::DiskPool;
 
 use crate::cluster::Cluster;
 use crate::context::{Answer, Context, local_directory};

@@ -4,9 +4,9 @@
 
 use std::collections::BTreeMap;
 
-use eggs_proto::doubt::DestructiveWork;
 use eggs_proto::text::duration;
 use eggs_proto::{BlockServiceId, address, flags, pb};
+use eggs_rules::doubt::DestructiveWork;
 
 use crate::health::Health;
 

@@ -1,15 +1,15 @@
-//! Finds the doubts that heartbeats show, and logs what ends them (RG-43, ADR 0085). [`eggs_proto::doubt`]
+//! Finds the doubts that heartbeats show, and logs what ends them (RG-43, ADR 0085). [`eggs_rules::doubt`]
 //! says what waits meanwhile.
 
 use std::time::Duration;
 
 use eggs_machine::{Table, TableError, Tx};
-use eggs_proto::clock::{GAP_MAX, LEAD_MAX, SETTLING, STEP_MAX};
-use eggs_proto::doubt::{self, DestructiveWork};
 use eggs_proto::limits::LEVEL_DRIVES;
 use eggs_proto::text::utc_minute;
 use eggs_proto::tiers::{REIGNS_MAX, is_bucket};
 use eggs_proto::{Message as _, RegistryError, ServiceError as _, Time, pb};
+use eggs_rules::clock::{GAP_MAX, LEAD_MAX, SETTLING, STEP_MAX};
+use eggs_rules::doubt::{self, DestructiveWork};
 use pb::registry_command::Command;
 use pb::registry_reply::Result as Reply;
 

@@ -4,9 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use eggs_machine::{Table, Tx};
-use eggs_proto::hardware::LOSSES_MAX;
 use eggs_proto::limits::LEVEL_DRIVES;
 use eggs_proto::{BlockServiceId, Message, RegistryError, ServiceError, Time, flags, pb};
+use eggs_rules::hardware::LOSSES_MAX;
 use pb::registry_command::Command;
 use pb::registry_reply::Result as Reply;
 

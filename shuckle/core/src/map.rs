@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use eggs_machine::{ByRef, Table, TableError};
-use eggs_proto::hardware::Hardware;
 use eggs_proto::limits::{LEVEL_DRIVES, LEVEL_PLACEHOLDERS, STALE_AFTER};
 use eggs_proto::tiers::is_bucket;
 use eggs_proto::{BlockServiceId, GroupId, StoreId, Time, flags, pb};
+use eggs_rules::hardware::Hardware;
 
 use crate::access::{access_counts, access_of};
 use crate::health::{Health, Reports};

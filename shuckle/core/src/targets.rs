@@ -1,15 +1,15 @@
 //! Stores the redundancy targets, and checks the commands that change them (RG-44, ADR 0090).
 //!
-//! [`eggs_proto::hardware`] has the rules by which a target follows the drives.
+//! [`eggs_rules::hardware`] has the rules by which a target follows the drives.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use eggs_machine::{Table, TableError, Tx};
-use eggs_proto::hardware::{FaultTolerance, Hardware, Shortage, Storable, default_losses};
 use eggs_proto::limits::LEVEL_TARGETS;
 use eggs_proto::text::{count, size};
 use eggs_proto::tiers::is_bucket;
 use eggs_proto::{Message, flags, pb, policy};
+use eggs_rules::hardware::{FaultTolerance, Hardware, Shortage, Storable, default_losses};
 
 use crate::machine::conflict;
 use crate::{drives, schema};

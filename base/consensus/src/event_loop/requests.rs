@@ -91,7 +91,7 @@ impl EventLoop {
                 reading.finish(Err(self.busy()));
             }
             InboxRequest::Read { groups, reading, .. } => {
-                gathered.reads.push((Waiting::new(reading), groups))
+                gathered.reads.push((Waiting::new(reading), groups));
             }
             InboxRequest::ReadLog { group, op, answer } => self.read_log(group, *op, answer),
             InboxRequest::Local(read) => read(&Views::new(&self.replicas), self.shared.clock.now()),

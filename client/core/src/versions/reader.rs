@@ -180,7 +180,7 @@ impl Reader {
         loop {
             match (self.advance(), self.wanted) {
                 (Step::Version(version), WantedVersions::After(id)) if version.id == id => {
-                    self.wanted = WantedVersions::All
+                    self.wanted = WantedVersions::All;
                 }
                 // Older versions may have been restored since, so they are not all below this version in the
                 // dead map.

@@ -2,12 +2,12 @@
 
 use clap::{Args, Subcommand};
 use eggs_client::Client;
-use eggs_proto::hardware::LOSSES_MAX;
 use eggs_proto::{flags, pb};
 use eggs_report::{
     FlagChange, cost_of_losses, disks, heard_map, later_cost_of_losses, offered_redundancy, redundancy,
     risk_of_losses, root_policies,
 };
+use eggs_rules::hardware::LOSSES_MAX;
 
 use crate::args::{JsonFlag, SecretArgs};
 use crate::context::CommandContext;

@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand};
 use eggs_client::Client;
 use eggs_cloud::Address;
-use eggs_proto::doubt::{DestructiveWork, Doubt};
+use eggs_rules::doubt::{DestructiveWork, Doubt};
 use eggs_trees::{About, ClusterPath, times};
 use jiff::tz::TimeZone;
 use serde_json::{Value, json};

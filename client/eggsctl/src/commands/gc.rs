@@ -130,7 +130,7 @@ impl GcRun {
         // Resolve the path first, so that a mistyped path does not resume a paused collection.
         let directory = client.directory(self.path.as_bytes()).await.about(&self.path)?.inode();
         let map = heard_map(&client).await?;
-        let ends_late_locks = self.trust_clock && eggs_proto::doubt::late_locks(&map).is_some();
+        let ends_late_locks = self.trust_clock && eggs_rules::doubt::late_locks(&map).is_some();
         if map.collection_paused || ends_late_locks {
             client = context.new_admin(&self.secret).await?;
             let mut consent = doubts::Consent::default();

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use eggs_proto::hardware::{Hardware, Shortage, Storable};
 use eggs_proto::policy::{self, layout_name};
 use eggs_proto::{flags, pb, text};
+use eggs_rules::hardware::{Hardware, Shortage, Storable};
 use eggs_shuckle_core::targets::{self, ACCEPT_OFFER};
 use serde::Serialize;
 

@@ -189,7 +189,7 @@ impl EdenFile {
                     return Ok(Some(certify));
                 }
                 SpanFlightState::Written(_) | SpanFlightState::Failed(_) => {
-                    Box::pin(self.join_written()).await?
+                    Box::pin(self.join_written()).await?;
                 }
             }
         }

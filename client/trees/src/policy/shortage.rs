@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use eggs_client::Policies;
 use eggs_proto::flags;
-use eggs_proto::hardware::{FitRequest, Hardware, Shortage as Lack};
 use eggs_proto::limits::CLASS_CLOUD;
 use eggs_proto::pb::{BlockServiceInfo, Shape, SpanRule};
 use eggs_proto::policy::{self, class_name, layout_name};
 use eggs_proto::text::count;
+use eggs_rules::hardware::{FitRequest, Hardware, Shortage as Lack};
 
 /// A layout for which there are too few disks or failure domains. It displays as a sentence.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -4,10 +4,10 @@
 use axum::Json;
 use axum::routing::{get, post};
 use eggs_proto::access::Role;
-use eggs_proto::hardware::DiskPool;
 use eggs_proto::pb::{BlockServiceInfo, ClusterMapReply, Policies};
 use eggs_proto::{BlockServiceId, flags, policy};
 use eggs_report::{FlagChange, LeftOnHost, disks, drain_host};
+use eggs_rules::hardware::DiskPool;
 use eggs_shuckle_core::away::{host, place};
 use eggs_shuckle_core::repairs::{Emptying, bytes, count, emptying};
 use eggs_shuckle_core::safety::Safety;
@@ -289,10 +289,10 @@ fn refusal(map: &ClusterMapReply, disk: &BlockServiceInfo, verb: Verb) -> Option
 
 #[cfg(test)]
 mod tests {
-    use eggs_proto::hardware::Hardware;
     use eggs_proto::pb;
     use eggs_proto::policy::defaults;
     use eggs_report_fixture::map;
+    use eggs_rules::hardware::Hardware;
 
     use super::*;
 

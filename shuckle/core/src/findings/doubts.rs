@@ -1,12 +1,12 @@
-//! Findings about a cluster in [doubt](eggs_proto::doubt). Each says what was seen, and has the command that
+//! Findings about a cluster in [doubt](eggs_rules::doubt). Each says what was seen, and has the command that
 //! ends it.
 
 use std::collections::BTreeMap;
 
-use eggs_proto::clock::{SETTLING, SYNCHRONIZED_GAP_MAX};
-use eggs_proto::doubt::{self, Doubt, clock_jump_text};
 use eggs_proto::text::{period, utc_minute};
 use eggs_proto::{BlockServiceId, Time, pb};
+use eggs_rules::clock::{SETTLING, SYNCHRONIZED_GAP_MAX};
+use eggs_rules::doubt::{self, Doubt, clock_jump_text};
 
 use super::{Finding, Severity};
 use crate::doubts::is_plausible;

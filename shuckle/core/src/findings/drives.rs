@@ -1,9 +1,9 @@
 //! Findings about files that survive less than the cluster should.
 
-use eggs_proto::hardware::{FaultTolerance, Hardware};
 use eggs_proto::policy::layout_name;
 use eggs_proto::text::count;
 use eggs_proto::{flags, pb};
+use eggs_rules::hardware::{DiskPool, FaultTolerance, Hardware};
 
 use super::janitor::WATCH;
 use super::{Finding, Severity, disks};
@@ -33,8 +33,8 @@ fn low_parity(map: &pb::ClusterMapReply, hardware: &Hardware) -> Option<Finding>
     // Spans that lack only a failure domain have the finding `Exposed` while they can be spread, and that of
     // the host while it is away.
     let is_told = |shape: &pb::Shape| {
-        let is_away = !hardware.protection(shape.pool(), 0).survives_domain && lacks_disks;
-        shape.spare_drives() >= hardware.goal(shape.pool()).parity
+        let is_away = !hardware.protection(DiskPool::of_shape(shape), 0).survives_domain && lacks_disks;
+        shape.spare_drives() >= hardware.goal(DiskPool::of_shape(shape)).parity
             && (is_away || can_improve(shape, hardware))
     };
     let weak =
@@ -42,7 +42,7 @@ fn low_parity(map: &pb::ClusterMapReply, hardware: &Hardware) -> Option<Finding>
     let (weakest, _) = weak.iter().min_by_key(|(shape, _)| shape.spare_drives())?;
     let spans = weak.iter().map(|(_, spans)| *spans).fold(0, u64::saturating_add);
     let title = format!("{} too little redundancy", count(spans, "span has", "spans have"));
-    let text = match (weakest.spare_drives(), hardware.goal(weakest.pool()).parity) {
+    let text = match (weakest.spare_drives(), hardware.goal(DiskPool::of_shape(weakest)).parity) {
         (spare, goal) if spare >= goal => format!("{title} to survive the loss of a host"),
         (_, goal) => format!("{title} to survive the loss of {}", count(goal.into(), "drive", "drives")),
     };
@@ -63,7 +63,7 @@ fn can_improve(shape: &pb::Shape, hardware: &Hardware) -> bool {
 /// Exact layouts whose parity one drive or host can use up, although a fitted one would survive it.
 fn too_wide(map: &pb::ClusterMapReply, hardware: &Hardware) -> Option<Finding> {
     let is_fragile = |shape: &pb::Shape| {
-        let now = hardware.protection(shape.pool(), 0);
+        let now = hardware.protection(DiskPool::of_shape(shape), 0);
         shape.is_exposed() && (now.survives_domain || now.parity > 0 && shape.spare_drives() == 0)
     };
     let (shape, _) = shapes(map).find(|(shape, _)| !shape.is_fitted() && is_fragile(shape))?;

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use eggs_proto::hardware::{Shortage, Storable};
 use eggs_proto::policy::{self, class_name};
 use eggs_proto::text::{size, thousands};
 use eggs_proto::{flags, pb};
+use eggs_rules::hardware::{Shortage, Storable};
 
 use super::{Finding, Severity, disks, names};
 use crate::{Capacity, Kind, State, away};

@@ -1,8 +1,8 @@
 //! Tests the stored target, the record of damage, and the evidence about disks (RG-44 to RG-46).
 
 use eggs_proto::flags::{DECOMMISSIONED, NO_WRITE, WRITTEN_OFF};
-use eggs_proto::hardware::{DiskPool, Hardware};
 use eggs_proto::limits::{LEVEL_DRIVES, LEVEL_TARGETS};
+use eggs_rules::hardware::{DiskPool, Hardware};
 
 use super::*;
 use crate::{Kind, State};

@@ -4,8 +4,8 @@
 //! the time show it, so one large copy is not taken for a trend. All disks count as one pool, although one
 //! class of them may fill earlier.
 
-use eggs_proto::hardware::{DiskPool, Hardware, Shortage};
 use eggs_proto::{flags, pb, policy};
+use eggs_rules::hardware::{DiskPool, Hardware, Shortage};
 
 const DAY_SECONDS: f64 = 86_400.0;
 /// Two weeks see what is written once a week, and two days see a new habit. The faster growth counts.

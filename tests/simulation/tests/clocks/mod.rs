@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use eggs_machine::hash::StateHash;
 use eggs_machine::{MemoryTable, Tx, group};
-use eggs_proto::clock::{ClockReading, GuardedClock, SETTLING};
-use eggs_proto::doubt::{self, DestructiveWork};
 use eggs_proto::limits::LEVEL;
 use eggs_proto::pb::registry_command::Command;
 use eggs_proto::pb::registry_request::Op;
 use eggs_proto::{InodeId, Message as _, Time, pb};
+use eggs_rules::clock::{ClockReading, GuardedClock, SETTLING};
+use eggs_rules::doubt::{self, DestructiveWork};
 use eggs_shuckle_core::{Health, RegistryMachine, Step, doubts, list_pins_by};
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};

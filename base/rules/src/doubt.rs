@@ -3,8 +3,8 @@
 
 use std::fmt;
 
-use crate::text::{period, utc_minute};
-use crate::{Time, pb};
+use eggs_proto::text::{period, utc_minute};
+use eggs_proto::{Time, pb};
 
 /// The command with which an admin confirms that the clocks are correct.
 pub const TRUST_CLOCK: &str = "eggsctl gc run --trust-clock";

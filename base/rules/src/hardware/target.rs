@@ -5,9 +5,10 @@
 
 use std::collections::BTreeSet;
 
+use eggs_proto::pb;
+
 use super::lanes::{AVAILABLE, CAPACITY, Measure, drive_space};
 use super::{DOMAINS_MIN, DiskModel, DiskPool, Hardware, default_losses, drives};
-use crate::pb;
 
 /// Two drives count as similar in size if the smaller has at least this percentage of the larger drive's
 /// capacity.
@@ -152,7 +153,7 @@ impl Hardware {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::flags;
+    use eggs_proto::flags;
 
     const GIB: u64 = 1 << 30;
 

@@ -8,9 +8,10 @@
 
 use std::collections::BTreeSet;
 
+use eggs_proto::limits::CLASS_CLOUD;
+use eggs_proto::{pb, policy};
+
 use super::{DiskModel, DiskPool, FLASH, FaultTolerance, FitRequest, HDD, Hardware, Shortage, drives};
-use crate::limits::CLASS_CLOUD;
-use crate::{pb, policy};
 
 /// Storage classes are kept separate as long as that leaves at most 1/`UNUSED_PARTS` of the capacity unused.
 const UNUSED_PARTS: u64 = 20;

@@ -3,14 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use super::{DiskModel, DiskPool, FLASH, FaultTolerance, HDD, Hardware};
-use crate::limits::{CELL_BYTES_MIN, DATA_BLOCKS_MAX};
-use crate::pb;
-use crate::policy::{DEFAULT_CELL_BYTES, DEFAULT_MIRROR_BYTES, DEFAULT_SPAN_BYTES, mirror_bytes_max};
+use eggs_proto::limits::CELL_BYTES_MIN;
+use eggs_proto::pb;
+use eggs_proto::policy::{DEFAULT_CELL_BYTES, DEFAULT_MIRROR_BYTES, DEFAULT_SPAN_BYTES, mirror_bytes_max};
+use eggs_proto::shapes::data_max;
 
-/// Number of data blocks in a stripe if there are enough drives. A stripe has twice its parity instead if
-/// that is more.
-const DATA_BLOCKS: u32 = 4;
+use super::{DiskModel, DiskPool, FLASH, FaultTolerance, HDD, Hardware};
 
 /// A span that needs a layout.
 #[derive(Debug, Clone, Copy)]
@@ -74,24 +72,6 @@ pub enum Shortage {
         alive: u32,
     },
     Room(FaultTolerance),
-}
-
-impl pb::SpanLayout {
-    pub fn blocks(self) -> u32 {
-        self.data.saturating_add(self.parity)
-    }
-}
-
-impl pb::Fitting {
-    pub fn new(fit: pb::Fit, parity_min: u32) -> pb::Fitting {
-        pb::Fitting { fit: fit.into(), parity_min, data_min: 0 }
-    }
-}
-
-/// Returns the maximum number of data blocks for this parity. Without parity the maximum is 1, because
-/// striping would only make a file depend on more drives.
-pub(crate) fn data_max(parity: u32) -> u32 {
-    if parity == 0 { 1 } else { parity.saturating_mul(2).clamp(DATA_BLOCKS, DATA_BLOCKS_MAX) }
 }
 
 impl Hardware {

@@ -2,13 +2,13 @@
 //!
 //! There are three kinds of time. The *wall* time is what the host reports. The *date* is the time that the
 //! store trusts: normally the wall time, but after a jump it is advanced by a monotonic clock instead. An
-//! *instant* orders changes, and equals the date unless the [calendar](crate::calendar) has a correction.
+//! *instant* orders changes, and equals the date unless the [calendar](eggs_proto::calendar) has a correction.
 
 use std::time::Duration;
 
-use crate::limits::CLOCK_AHEAD_MAX;
-use crate::time::HybridClock;
-use crate::{Time, pb};
+use eggs_proto::limits::CLOCK_AHEAD_MAX;
+use eggs_proto::time::HybridClock;
+use eggs_proto::{Time, pb};
 
 /// The largest step of the wall clock that does not count as a jump.
 pub const STEP_MAX: Duration = CLOCK_AHEAD_MAX;

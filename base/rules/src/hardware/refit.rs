@@ -1,38 +1,21 @@
 //! Decides when a fitted span should be re-encoded (JA-17). The janitor does the re-encoding and the registry
 //! waits for it, so both use this module.
 
-use super::fit::data_max;
+use eggs_proto::pb;
+
 use super::{DiskPool, FaultTolerance, FitRequest, Fitted, Hardware, default_losses};
-use crate::pb;
-use crate::policy::mirror_bytes_max;
 
-impl pb::Shape {
-    pub fn is_fitted(&self) -> bool {
-        self.fit() != pb::Fit::Exact
-    }
-
+impl DiskPool {
     /// Returns the pool of disks that may hold the blocks of spans with this shape.
-    pub fn pool(&self) -> DiskPool {
-        DiskPool::of(self.fit(), self.storage_class)
-    }
-
-    /// Returns whether shards index the files with spans of this shape, because such spans are likely to be
-    /// spread or re-encoded. Stored rows depend on the result.
-    pub fn is_listed(&self) -> bool {
-        let is_narrow = self.parity < 2 || !self.is_small && self.data < data_max(self.parity);
-        self.is_under_spread() || self.is_fitted() && is_narrow
-    }
-
-    /// Returns a valid size for spans of this shape that needs almost no free space.
-    pub fn nominal_size(&self) -> u32 {
-        mirror_bytes_max(self.storage_class) + u32::from(!self.is_small)
+    pub fn of_shape(shape: &pb::Shape) -> DiskPool {
+        DiskPool::of(shape.fit(), shape.storage_class)
     }
 }
 
 impl Hardware {
     /// Returns whether spans of this shape are fitted and survive fewer failures than they should.
     pub fn is_weak(&self, shape: &pb::Shape) -> bool {
-        shape.is_fitted() && !self.goal(shape.pool()).is_met_by(shape)
+        shape.is_fitted() && !self.goal(DiskPool::of_shape(shape)).is_met_by(shape)
     }
 
     /// Returns a layout in which a fitted span of `size` bytes survives more failures, if there is currently
@@ -42,9 +25,9 @@ impl Hardware {
         // Without a stored target, an offline drive may have been replaced, so it does not justify
         // re-encoding everything.
         let wanted = if self.targets.is_empty() {
-            self.losses.unwrap_or(default_losses(self.drives_alive(shape.pool())))
+            self.losses.unwrap_or(default_losses(self.drives_alive(DiskPool::of_shape(shape))))
         } else {
-            self.wanted_losses(shape.pool())
+            self.wanted_losses(DiskPool::of_shape(shape))
         };
         let parity = wanted.min(fitted.protection.parity);
         let worthwhile = FaultTolerance { parity, ..fitted.protection };
@@ -62,9 +45,9 @@ impl Hardware {
     /// The parity is lowered only if an admin has left too few drives for it. Drives that are offline,
     /// written off or full do not lower the parity.
     pub fn narrower(&self, shape: &pb::Shape, size: u32, parity_min: u32) -> Option<Fitted> {
-        let drives = self.drives(shape.pool());
+        let drives = self.drives(DiskPool::of_shape(shape));
         let in_stripe = drives.saturating_sub(2).max(default_losses(drives));
-        let kept = in_stripe.max(self.goal(shape.pool()).parity).min(shape.parity);
+        let kept = in_stripe.max(self.goal(DiskPool::of_shape(shape)).parity).min(shape.parity);
         let fitting = shape.is_fitted().then(|| pb::Fitting::new(shape.fit(), kept.max(parity_min)))?;
         // A narrower stripe uses more space, so leave the reserve for writers.
         self.fit(&FitRequest { keeps_reserve: true, ..FitRequest::new(size, shape.storage_class, fitting) })
@@ -78,9 +61,9 @@ impl Hardware {
             return false;
         }
         let blocks = shape.data as usize + shape.parity as usize;
-        let domains = self.places(shape.pool(), 1, &|disk| disk.is_alive).max(1);
-        let per_domain = self.protection(shape.pool(), shape.parity).per_domain();
-        let dues = self.required_placements(shape.pool(), blocks, per_domain).domains;
+        let domains = self.places(DiskPool::of_shape(shape), 1, &|disk| disk.is_alive).max(1);
+        let per_domain = self.protection(DiskPool::of_shape(shape), shape.parity).per_domain();
+        let dues = self.required_placements(DiskPool::of_shape(shape), blocks, per_domain).domains;
         // Even in an evenly spread span, some domains have one block more than the rest.
         let even = blocks / domains;
         let with_more = blocks % domains;

@@ -13,14 +13,15 @@ mod target;
 
 use std::collections::BTreeMap;
 
+use eggs_proto::limits::{CLASS_CLOUD, CLASS_FLASH, CLASS_HDD, DISK_RESERVE_SHARE};
+use eggs_proto::{flags, pb};
+
 pub use self::fit::{FitRequest, Fitted, Shortage};
 pub use self::lanes::{RequiredPlacements, Storable};
-use crate::limits::{CLASS_CLOUD, CLASS_FLASH, CLASS_HDD, DISK_RESERVE_SHARE};
-use crate::{flags, pb};
 
 /// Maximum number of drive losses that an admin can ask spans to survive. At this value, stripes have the
 /// maximum number of data blocks for a span.
-pub const LOSSES_MAX: u32 = crate::limits::DATA_BLOCKS_MAX / 2;
+pub const LOSSES_MAX: u32 = eggs_proto::limits::DATA_BLOCKS_MAX / 2;
 /// A slow drive gets 1/`SLOW_SHARE` of the blocks that it would otherwise get.
 pub const SLOW_SHARE: u32 = 8;
 /// Minimum number of failure domains for fitted spans to survive the loss of one. With only two domains, that
@@ -36,13 +37,6 @@ pub fn default_losses(drives: u32) -> u32 {
         0 | 1 => 0,
         2 | 3 => 1,
         _ => 2,
-    }
-}
-
-impl pb::BlockServiceInfo {
-    /// Returns an id that is equal for all disks on the same drive.
-    pub fn drive(&self) -> u64 {
-        if self.shares_drive_with == 0 { self.id } else { self.shares_drive_with }
     }
 }
 
