@@ -1,6 +1,6 @@
 //! Calls for the other crates of EggsFS. They change with those crates, and no release promises them.
 
-use eggs_proto::InodeId;
+use eggs_proto::{Date, InodeId};
 
 use crate::Client;
 
@@ -22,4 +22,14 @@ pub struct Exposure {
 pub struct MoveWithin {
     pub(crate) client: Client,
     pub(crate) quotas: Vec<InodeId>,
+}
+
+/// The released calls [`Client::date`] and [`Client::lock_date`] return a `Time`, which could be mixed up with
+/// an instant. EggsFS itself checks locks with the typed call.
+impl Internal<'_> {
+    /// Returns the date up to which locks have expired.
+    pub fn lock_date(self) -> Date {
+        let map = self.0.shared.map();
+        map.calendar.lock_date(map.calendar.date(self.0.now()))
+    }
 }

@@ -36,7 +36,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use eggs_client_core::layout::Rules;
-use eggs_proto::ClusterId;
+use eggs_proto::{ClusterId, Date};
 use parking_lot::Mutex;
 
 use connection::shared::ClientShared;
@@ -214,7 +214,7 @@ impl Client {
 
     /// Locks have ended up to this date. It is before [`Client::date`] while the clocks may be ahead.
     pub fn lock_date(&self) -> Time {
-        self.shared.map().calendar.lock_date(self.date())
+        internal::Internal(self).lock_date().as_time()
     }
 
     /// [`Client::date`], for a lock that is to last for a given time.
@@ -234,12 +234,12 @@ impl Client {
 
     /// What a right clock showed at an instant of the cluster.
     pub fn date_of(&self, instant: Time) -> Time {
-        self.shared.map().calendar.date(instant)
+        self.shared.map().calendar.date(instant).as_time()
     }
 
     /// The instant of the cluster at which a right clock showed this date.
     pub fn instant_at(&self, date: Time) -> Time {
-        self.shared.map().calendar.instant(date)
+        self.shared.map().calendar.instant(Date(date.0))
     }
 
     /// The settings with which this client has connected.

@@ -70,4 +70,4 @@ pub use ids::{
 };
 pub use message::Message;
 pub use special_file::{Device, SpecialFile};
-pub use time::Time;
+pub use time::{Date, Time};

@@ -2,7 +2,7 @@
 //! words in which all services refuse them.
 
 use crate::pb::{self, crossdir_request, shard_request, write_op};
-use crate::time::Time;
+use crate::time::{Date, Time};
 use crate::{ServiceError, ShardError};
 
 /// What a purge that [`breaks_locks`] is for, in refusals.
@@ -15,7 +15,7 @@ pub fn breaks_locks(removal: Option<&pb::Removal>) -> bool {
 
 impl pb::VersionState {
     /// What keeps the version `now`, for people.
-    pub fn lock_text(&self, now: Time) -> Option<String> {
+    pub fn lock_text(&self, now: Date) -> Option<String> {
         if now.0 < self.locked_until {
             return Some(format!(
                 "the file is locked until {}",
@@ -27,7 +27,7 @@ impl pb::VersionState {
 
     /// # Errors
     /// The refusal of a change that its lock forbids `now`.
-    pub fn check_unlocked(&self, now: Time) -> Result<(), pb::Error> {
+    pub fn check_unlocked(&self, now: Date) -> Result<(), pb::Error> {
         let code = ShardError::ObjectLocked;
         self.lock_text(now)
             .map_or(Ok(()), |lock| Err(pb::Error { message: format!("{code}: {lock}"), ..code.bare() }))

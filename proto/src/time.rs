@@ -44,6 +44,48 @@ impl fmt::Debug for Time {
     }
 }
 
+/// A calendar date and time of day, in nanoseconds since the Unix epoch (ADR 0085).
+///
+/// Locks, logins and share links expire at a date. A [`Time`] is an instant, which orders changes. The two are
+/// normally equal, but instants never go back, so they stay ahead after a wrong clock was corrected. Comparing
+/// a lock with an instant could then end the lock early. [`pb::Calendar`](crate::pb::Calendar) converts
+/// between them.
+///
+/// ```compile_fail
+/// use eggs_proto::{Time, pb};
+/// pb::VersionState::default().is_locked(Time(1));
+/// ```
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub struct Date(pub u64);
+
+impl Date {
+    /// Takes an instant as a date without consulting the calendar. This is correct for a request or log entry
+    /// that carries no date, because its leader found the two to be equal.
+    pub fn uncorrected(instant: Time) -> Date {
+        Date(instant.0)
+    }
+
+    /// Returns the same number as a [`Time`], for formatting and for released calls that use that type.
+    pub fn as_time(self) -> Time {
+        Time(self.0)
+    }
+
+    #[must_use]
+    pub fn saturating_add(self, duration: Duration) -> Date {
+        Date(self.as_time().saturating_add(duration).0)
+    }
+
+    #[must_use]
+    pub fn saturating_sub(self, duration: Duration) -> Date {
+        Date(self.as_time().saturating_sub(duration).0)
+    }
+
+    /// Returns the time that has passed since `earlier`, or zero if that date is later.
+    pub fn since(self, earlier: Date) -> Duration {
+        self.as_time().since(earlier.as_time())
+    }
+}
+
 /// A hybrid logical clock: wall time that never goes back and never falls behind what it has seen.
 ///
 /// The wall clock is an argument; the clock itself only decides.

@@ -9,7 +9,7 @@ use crate::pb::{
     VersioningChange,
 };
 use crate::retention::{ALL_TIME, Lifetime};
-use crate::{InodeId, Time};
+use crate::{Date, InodeId, Time};
 
 /// Why versioning is not suspended or unset.
 pub const LOCK_NEEDS_VERSIONING: &str = "versioning must stay on under the policy object-lock";
@@ -123,7 +123,7 @@ impl Versioning {
 }
 
 impl VersionState {
-    pub fn is_locked(&self, now: Time) -> bool {
+    pub fn is_locked(&self, now: Date) -> bool {
         self.has_legal_hold || now.0 < self.locked_until
     }
 
@@ -224,7 +224,7 @@ impl Versioned {
         let is_due = entry.version_until().0.saturating_add(self.noncurrent_ns) <= now.0;
         InodeId(entry.target).is_file()
             && self.versioning.has_kept(entry)
-            && (!is_due || entry.state().is_locked(now))
+            && (!is_due || entry.state().is_locked(Date::uncorrected(now)))
     }
 }
 

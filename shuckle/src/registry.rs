@@ -25,7 +25,7 @@ use eggs_proto::access::{Caller, Needs, Role};
 use eggs_proto::limits::{PROTOCOL_VERSION, USER_NAME_BYTES_MAX};
 use eggs_proto::pb::registry_reply::Result as Answer;
 use eggs_proto::pb::registry_request::Op;
-use eggs_proto::{ClusterId, InodeId, Message, RegistryError, ServiceError, Time, pb};
+use eggs_proto::{ClusterId, Date, InodeId, Message, RegistryError, ServiceError, Time, pb};
 use eggs_replica::{Joined, Shell, ShellOptions, Store, Unanswered};
 use eggs_shuckle_core::{
     Admitted, Health, SharedMap, Step, WriteId, admit, audited, backups, bind_to_secret, doubts, limited,
@@ -336,7 +336,7 @@ impl Registry {
         let date = self.inner.shell.consensus.deadline_date();
         let read = move |views: &Views<'_>, now| {
             let view = views.get(GROUP)?;
-            Some(eggs_shuckle_core::list_pins_by(view, now, date.unwrap_or(now)).and_then(
+            Some(eggs_shuckle_core::list_pins_by(view, now, date.unwrap_or(Date::uncorrected(now))).and_then(
                 |all| match &limited {
                     Some(caller) => limited::snapshots(view, all, caller),
                     None => Ok(all),
@@ -455,9 +455,13 @@ impl Registry {
             let mut health = health.lock();
             let step = match (&op, &limited) {
                 (Op::Join(op), _) => eggs_shuckle_core::let_in(view, op, time),
-                (op, Some(caller)) => {
-                    health.limited_request(view, op, caller, stopwatch.now(), date.unwrap_or(time))
-                }
+                (op, Some(caller)) => health.limited_request(
+                    view,
+                    op,
+                    caller,
+                    stopwatch.now(),
+                    date.map_or(time, Date::as_time),
+                ),
                 (op, None) => health.request(view, op, stopwatch.now()),
             };
             match step.map_err(failed)? {
@@ -551,7 +555,7 @@ impl Registry {
         let prepare = move |view: &dyn Table, time: Time| {
             let (mut health, now) = (health.lock(), stopwatch.now());
             health.saw_epoch(epoch);
-            let next = match eggs_shuckle_core::due_expiry(view, date.unwrap_or(time)) {
+            let next = match eggs_shuckle_core::due_expiry(view, date.unwrap_or(Date::uncorrected(time))) {
                 Ok(None) => health.next_command(view, now),
                 Ok(Some(due)) => doubts::dated(view, due, date).map(Some),
                 Err(error) => Err(error),

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use eggs_daemon::clock::reading;
-use eggs_proto::{Message as _, Time, pb};
+use eggs_proto::{Date, Message as _, Time, pb};
 use eggs_rules::clock::GuardedClock;
 use parking_lot::{Mutex, MutexGuard};
 
@@ -57,7 +57,7 @@ impl SharedClock {
         self.read().now()
     }
 
-    pub(crate) fn date(&self) -> Time {
+    pub(crate) fn date(&self) -> Date {
         self.read().date()
     }
 
@@ -91,5 +91,5 @@ fn read_note(directory: &Path) -> Option<pb::ClockNote> {
 /// recorded one.
 pub fn last_running(directory: &Path) -> Option<Time> {
     let note = read_note(directory)?;
-    Some(note.calendar.unwrap_or_default().instant(Time(note.date)))
+    Some(note.calendar.unwrap_or_default().instant(Date(note.date)))
 }

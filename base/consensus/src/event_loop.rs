@@ -326,7 +326,7 @@ impl EventLoop {
     }
 
     fn now(&self) -> Now {
-        Now { monotonic: self.uptime.elapsed(), wall: self.shared.clock.date() }
+        Now { monotonic: self.uptime.elapsed(), wall: self.shared.clock.date().as_time() }
     }
 
     fn take_notices(&mut self, notices: InboxNotices) -> Result<(), GroupError> {

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use eggs_consensus_core::{GroupId, GroupStatus};
 use eggs_daemon::Secret;
 use eggs_machine::Table;
-use eggs_proto::{ClusterId, SessionId, StoreId, Time, pb};
+use eggs_proto::{ClusterId, Date, SessionId, StoreId, Time, pb};
 use eggs_rules::clock::GuardedClock;
 use tokio::sync::{oneshot, watch};
 
@@ -300,7 +300,7 @@ impl Handle {
 
     /// Returns the date against which deadlines are currently checked, or `None` if it equals the current
     /// instant.
-    pub fn deadline_date(&self) -> Option<Time> {
+    pub fn deadline_date(&self) -> Option<Date> {
         let mut clock = self.shared.clock.read();
         let now = clock.now();
         clock.deadline_date(now)
@@ -308,7 +308,7 @@ impl Handle {
 
     /// Returns the date against which lock expiry is currently checked, or `None` if it equals the current
     /// instant.
-    pub fn lock_date(&self) -> Option<Time> {
+    pub fn lock_date(&self) -> Option<Date> {
         let mut clock = self.shared.clock.read();
         let now = clock.now();
         clock.lock_date(now)

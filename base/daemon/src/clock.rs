@@ -2,7 +2,7 @@
 
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-use eggs_proto::Time;
+use eggs_proto::{Date, Time};
 use eggs_rules::clock::ClockReading;
 
 /// Returns the wall clock time, or 1 ns after the epoch if the clock is set to an earlier time.
@@ -13,7 +13,7 @@ pub fn wall() -> Time {
 
 /// Reads the host's wall clock and steady clock, for a [`GuardedClock`](eggs_rules::clock::GuardedClock).
 pub fn reading() -> ClockReading {
-    ClockReading { wall: wall(), steady: eggs_wire::boot_time() }
+    ClockReading { wall: Date(wall().0), steady: eggs_wire::boot_time() }
 }
 
 /// A monotonic clock for timers and ages. It starts at the wall clock time and then advances steadily,

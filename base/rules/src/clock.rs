@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use eggs_proto::limits::CLOCK_AHEAD_MAX;
 use eggs_proto::time::HybridClock;
-use eggs_proto::{Time, pb};
+use eggs_proto::{Date, Time, pb};
 
 /// The largest step of the wall clock that does not count as a jump.
 pub const STEP_MAX: Duration = CLOCK_AHEAD_MAX;
@@ -30,7 +30,7 @@ const RESTART_MAX: Duration = Duration::from_secs(600);
 /// The host's clocks at one moment.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct ClockReading {
-    pub wall: Time,
+    pub wall: Date,
     /// Monotonic time since an arbitrary origin. This clock cannot be set, and includes the time that the
     /// host sleeps.
     pub steady: Duration,
@@ -41,7 +41,7 @@ pub struct ClockReading {
 #[derive(Debug, Clone, Default)]
 pub struct GuardedClock {
     last: ClockReading,
-    date: Time,
+    date: Date,
     /// The wall clock has not been plausible since the store started, so the length of the downtime is not
     /// known yet.
     is_adrift: bool,
@@ -57,7 +57,7 @@ pub struct GuardedClock {
     logged: Time,
 }
 
-fn are_near(one: Time, other: Time) -> bool {
+fn are_near(one: Date, other: Date) -> bool {
     Duration::from_nanos(one.0.abs_diff(other.0)) <= STEP_MAX
 }
 
@@ -72,7 +72,7 @@ impl GuardedClock {
         let note = note.unwrap_or(pb::ClockNote { date: now.wall.0, ..Default::default() });
         let mut clock = GuardedClock {
             last: now,
-            date: Time(note.date),
+            date: Date(note.date),
             is_adrift: true,
             gap: Duration::from_nanos(note.gap_ns),
             gap_ends_at: now.steady + SETTLING,
@@ -127,7 +127,7 @@ impl GuardedClock {
         self
     }
 
-    pub fn date(&self) -> Time {
+    pub fn date(&self) -> Date {
         self.date
     }
 
@@ -137,16 +137,17 @@ impl GuardedClock {
     }
 
     /// Like [`GuardedClock::deadline_date`], but for locks.
-    pub fn lock_date(&self, instant: Time) -> Option<Time> {
-        let date = self.calendar.lock_date(self.deadline_date(instant).unwrap_or(instant));
-        (date != instant).then_some(date.max(Time(1)))
+    pub fn lock_date(&self, instant: Time) -> Option<Date> {
+        let uncorrected = Date::uncorrected(instant);
+        let date = self.calendar.lock_date(self.deadline_date(instant).unwrap_or(uncorrected));
+        (date != uncorrected).then_some(date.max(Date(1)))
     }
 
     /// Returns the date against which deadlines expire at `instant`, or `None` if the instant itself is that
     /// date.
-    pub fn deadline_date(&self, instant: Time) -> Option<Time> {
+    pub fn deadline_date(&self, instant: Time) -> Option<Date> {
         let sure = self.date.saturating_sub(self.gap);
-        (instant.since(sure) > CLOCK_AHEAD_MAX).then_some(sure.max(Time(1)))
+        (Date::uncorrected(instant).since(sure) > CLOCK_AHEAD_MAX).then_some(sure.max(Date(1)))
     }
 
     /// Like [`HybridClock::observe`]. While instants are stalled, times shortly after them are accepted, so
@@ -200,7 +201,7 @@ impl GuardedClock {
         }
         self.learn(cluster.calendar.as_ref());
         self.raise(Time(cluster.logged));
-        let date = Time(cluster.date);
+        let date = Date(cluster.date);
         let is_confirmed = are_near(self.last.wall, date);
         if is_confirmed || self.has_jumped() {
             self.gap = self.gap.min(Duration::from_nanos(cluster.gap_ns));
@@ -219,7 +220,7 @@ impl GuardedClock {
         self.calendar.unconfirmed_ns = calendar.unconfirmed_ns;
         let Some(confirmed) = calendar.confirmed.filter(|new| new.instant > known.instant) else { return };
         self.calendar = calendar.clone();
-        let date = Time(confirmed.date);
+        let date = Date(confirmed.date);
         if are_near(self.last.wall, date) {
             self.gap = Duration::ZERO;
             self.set(self.last.wall);
@@ -228,7 +229,7 @@ impl GuardedClock {
         }
     }
 
-    fn set(&mut self, date: Time) {
+    fn set(&mut self, date: Date) {
         let goes_back = self.date.since(date) > STEP_MAX;
         self.date = date;
         if goes_back && self.lead() > CLOCK_AHEAD_MAX {
@@ -253,8 +254,12 @@ mod tests {
 
     const DAY: i64 = 24 * 3600;
 
-    fn date(seconds: i64) -> Time {
-        Time((1_800_000_000 + seconds) as u64 * 1_000_000_000)
+    fn date(seconds: i64) -> Date {
+        Date((1_800_000_000 + seconds) as u64 * 1_000_000_000)
+    }
+
+    fn instant(seconds: i64) -> Time {
+        Time(date(seconds).0)
     }
 
     fn at(steady: u64, wall: i64) -> ClockReading {
@@ -269,11 +274,11 @@ mod tests {
     fn clock_jump_is_ignored_until_corrected() {
         for leap in [400 * DAY, DAY, 120, -120, -400 * DAY] {
             let mut clock = restarted(0);
-            assert_eq!(clock.read(at(10, 10 + leap)).now(), date(10), "{leap}");
-            assert_eq!(clock.read(at(9000, 9000 + leap)).now(), date(9000));
+            assert_eq!(clock.read(at(10, 10 + leap)).now(), instant(10), "{leap}");
+            assert_eq!(clock.read(at(9000, 9000 + leap)).now(), instant(9000));
             assert_eq!(clock.report().leap_ns, leap * 1_000_000_000);
-            assert!(!clock.observe(date(9000 + leap.abs())));
-            assert_eq!(clock.read(at(9010, 9011)).now(), date(9011));
+            assert!(!clock.observe(instant(9000 + leap.abs())));
+            assert_eq!(clock.read(at(9010, 9011)).now(), instant(9011));
             assert_eq!(clock.report().leap_ns, 0);
         }
     }
@@ -282,14 +287,14 @@ mod tests {
     fn sleep_is_not_a_clock_jump() {
         let mut clock = restarted(0);
         let now = clock.read(at(7 * DAY as u64, 7 * DAY)).now();
-        assert_eq!((now, clock.deadline_date(now)), (date(7 * DAY), None));
+        assert_eq!((now, clock.deadline_date(now)), (instant(7 * DAY), None));
     }
 
     #[test]
     fn downtime_expires_deadlines_only_after_clock_settles() {
         let mut clock = restarted(3 * DAY);
         let now = clock.now();
-        assert_eq!((now, clock.deadline_date(now)), (date(3 * DAY), Some(date(0))));
+        assert_eq!((now, clock.deadline_date(now)), (instant(3 * DAY), Some(date(0))));
         let again = GuardedClock::start(Some(clock.note()), at(0, 3 * DAY));
         assert_eq!(again.deadline_date(now), Some(date(0)));
         let mut corrected = clock.clone();
@@ -307,9 +312,9 @@ mod tests {
     fn wrong_clock_at_startup_is_followed_once_plausible() {
         for wrong in [400 * DAY, -400 * DAY] {
             let mut clock = restarted(wrong);
-            assert_eq!(clock.now(), date(0));
-            assert_eq!(clock.read(at(5, 2 * DAY)).now(), date(2 * DAY));
-            assert_eq!(clock.read(at(6, 4 * DAY)).now(), date(2 * DAY + 1));
+            assert_eq!(clock.now(), instant(0));
+            assert_eq!(clock.read(at(5, 2 * DAY)).now(), instant(2 * DAY));
+            assert_eq!(clock.read(at(6, 4 * DAY)).now(), instant(2 * DAY + 1));
         }
     }
 
@@ -317,9 +322,9 @@ mod tests {
     fn time_service_confirms_long_downtime_but_not_clock_jump() {
         let mut clock = restarted(30 * DAY);
         assert!(clock.awaits_time_service());
-        assert_eq!(clock.now(), date(0));
+        assert_eq!(clock.now(), instant(0));
         let now = clock.read_synchronized(at(5, 30 * DAY + 5)).now();
-        assert_eq!((now, clock.deadline_date(now)), (date(30 * DAY + 5), Some(date(5))));
+        assert_eq!((now, clock.deadline_date(now)), (instant(30 * DAY + 5), Some(date(5))));
         assert!(!clock.read(at(6, 60 * DAY)).awaits_time_service());
         assert_eq!(clock.read_synchronized(at(7, 60 * DAY)).date(), date(30 * DAY + 7));
         for wrong in [400 * DAY, -30 * DAY] {
@@ -347,14 +352,14 @@ mod tests {
     #[test]
     fn confirmation_resumes_stalled_instants_without_expiring_deadlines() {
         let mut clock = restarted(0);
-        assert!(clock.observe(date(60)) && !clock.observe(date(61)));
-        clock.raise(date(400 * DAY));
-        assert!(clock.observe(date(400 * DAY + 1)));
+        assert!(clock.observe(instant(60)) && !clock.observe(instant(61)));
+        clock.raise(instant(400 * DAY));
+        assert!(clock.observe(instant(400 * DAY + 1)));
         let mut calendar = pb::Calendar::default();
         calendar.confirm(clock.now(), date(0));
         clock.answer(&pb::ClockReport::default(), Some(&calendar));
         let now = clock.read(at(100, 100)).now();
-        assert_eq!(now.since(date(400 * DAY + 1)).as_secs(), 90);
+        assert_eq!(now.since(instant(400 * DAY + 1)).as_secs(), 90);
         assert_eq!((clock.lead(), clock.deadline_date(now)), (Duration::ZERO, Some(date(100))));
     }
 }

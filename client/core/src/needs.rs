@@ -14,7 +14,7 @@ pub mod redundancy;
 
 use eggs_proto::names::REPLACED;
 use eggs_proto::pb::{Attributes, DeadEntry, Entry, Pin, VersionState};
-use eggs_proto::{InodeId, Time};
+use eggs_proto::{Date, InodeId, Time};
 
 use crate::retention::{Rule, Verdict};
 
@@ -292,7 +292,7 @@ impl Version {
     /// Returns why `destroyer` must keep the entry, or `None` if it may be removed.
     ///
     /// If a purge must keep a directory because of [`Need::OldName`], it must also keep everything below it.
-    pub fn spared_from(&self, destroyer: Destroyer, now: Time) -> Option<Reason> {
+    pub fn spared_from(&self, destroyer: Destroyer, now: Time, lock_date: Date) -> Option<Reason> {
         // Report this reason before a snapshot, which may keep only part of a tree.
         if destroyer == Destroyer::Purge
             && let Some(reason) = self.kept_where_published()
@@ -308,7 +308,9 @@ impl Version {
             Need::LockedSnapshot => self.pins().find(|pin| pin.is_locked()).cloned().map(Reason::Snapshot),
             Need::Snapshot => self.pins().next().cloned().map(Reason::Snapshot),
             Need::InUse => self.in_use_until(destroyer).filter(|&until| until > now).map(Reason::InUse),
-            Need::ObjectLock => self.name.state.is_locked(now).then_some(Reason::ObjectLock(self.name.state)),
+            Need::ObjectLock => {
+                self.name.state.is_locked(lock_date).then_some(Reason::ObjectLock(self.name.state))
+            }
         })
     }
 

@@ -26,7 +26,7 @@ impl Client {
         let mut is_locked = false;
         let mut look = |page: &[pb::Entry]| {
             pages += 1;
-            is_locked = page.iter().any(|entry| entry.state().is_locked(self.lock_date()));
+            is_locked = page.iter().any(|entry| entry.state().is_locked(Internal(self).lock_date()));
             if is_locked || pages == PAGES_MAX { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         };
         self.all_entries(top, &mut look).await?;

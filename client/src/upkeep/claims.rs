@@ -15,11 +15,12 @@ use eggs_client_core::needs::redundancy::{Claim, strongest};
 use eggs_client_core::needs::{DeadName, Need};
 use eggs_client_core::retention::LinkPlaces;
 use eggs_proto::limits::{LEVEL_LOANS, PAGE_ENTRIES_MAX};
-use eggs_proto::{InodeId, Time, pb, policy};
+use eggs_proto::{Date, InodeId, Time, pb, policy};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 
 use crate::error::{Result, if_found};
+use crate::internal::Internal;
 use crate::types::Entry;
 use crate::upkeep::{Keepers, Upkeep};
 use crate::{Client, Directory};
@@ -307,7 +308,7 @@ impl ClaimFinder {
         directory: InodeId,
         entry: &pb::Entry,
     ) -> Result<bool> {
-        let now = self.keepers.read_at().min(self.upkeep.client.lock_date());
+        let now = Date::uncorrected(self.keepers.read_at()).min(Internal(&self.upkeep.client).lock_date());
         if !entry.name.is_empty() || !self.keepers.has_object_locks() {
             return Ok(entry.state().is_locked(now));
         }

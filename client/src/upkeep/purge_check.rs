@@ -13,6 +13,7 @@ use futures_util::stream::{self, StreamExt, TryStreamExt};
 use tokio::sync::Mutex;
 
 use crate::error::{Refusal, Result, if_found};
+use crate::internal::Internal;
 use crate::upkeep::{Keepers, Upkeep};
 
 /// Maximum number of entries whose facts are gathered concurrently.
@@ -196,7 +197,10 @@ impl PurgeCheck<'_> {
             version.other_links = other_links;
             self.locate_published(&mut version).await?;
             self.locate_keys(&mut version, entry, places).await?;
-            if let Some(reason) = version.spared_from(Destroyer::Purge, self.upkeep.client.lock_date()) {
+            let client = &self.upkeep.client;
+            if let Some(reason) =
+                version.spared_from(Destroyer::Purge, client.now(), Internal(client).lock_date())
+            {
                 let need = reason.need().name().to_owned();
                 let message = self.message(&version, &reason, commands).await;
                 spared.push(pb::Spared { entry: Some(version.name.entry), need, message });
@@ -362,7 +366,7 @@ impl PurgeCheck<'_> {
             }
             Reason::InUse(_) => "a program has it open",
             Reason::ObjectLock(state) => {
-                let lock = state.lock_text(self.upkeep.client.lock_date());
+                let lock = state.lock_text(Internal(&self.upkeep.client).lock_date());
                 return lock.unwrap_or_else(|| "the file was locked until just now".to_owned());
             }
         };

@@ -122,7 +122,7 @@ impl History {
         let is_newest = std::mem::take(&mut self.is_at_newest);
         let can_undelete = version.owned && self.is_free && (is_newest || !version.target.is_directory());
         let id = self.id_of(&version).await.about(&self.path)?;
-        let object = ObjectVersion::new(id, version.entry.state(), self.client.lock_date());
+        let object = ObjectVersion::new(id, version.entry.state(), Internal(&self.client).lock_date());
         Ok(Some(Revision { version, earlier, can_undelete, object }))
     }
 

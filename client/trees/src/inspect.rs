@@ -96,7 +96,7 @@ async fn object_version(
     }
     Ok(version.map(|version| {
         let id = directory.versioned().map(|_| version.id);
-        ObjectVersion::new(id, version.state(), view.client().lock_date())
+        ObjectVersion::new(id, version.state(), Internal(view.client()).lock_date())
     }))
 }
 

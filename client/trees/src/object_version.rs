@@ -1,7 +1,7 @@
 //! What S3 knows about a version of a file: its id, and its object lock.
 
 use eggs_client::key_versions::VersionId;
-use eggs_proto::{Time, pb};
+use eggs_proto::{Date, Time, pb};
 
 /// A version of a file, as S3 has it. Without versioning and locks, it equals the default.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -15,10 +15,10 @@ pub struct ObjectVersion {
 }
 
 impl ObjectVersion {
-    pub(crate) fn new(id: Option<VersionId>, state: pb::VersionState, now: Time) -> ObjectVersion {
+    pub(crate) fn new(id: Option<VersionId>, state: pb::VersionState, now: Date) -> ObjectVersion {
         ObjectVersion {
             id: id.map(|id| id.to_string()),
-            locked_until: Some(Time(state.locked_until)).filter(|&until| until > now),
+            locked_until: Some(Time(state.locked_until)).filter(|&until| until.0 > now.0),
             has_legal_hold: state.has_legal_hold,
         }
     }

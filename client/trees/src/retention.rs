@@ -5,6 +5,7 @@ mod preview;
 
 use std::fmt;
 
+use eggs_client::internal::Internal;
 use eggs_client::upkeep::{Keepers, Upkeep};
 use eggs_client::{Client, ClientError, Death};
 use eggs_janitor_core::collect::Verdict;
@@ -143,7 +144,7 @@ impl Retention {
         let mut version = self.keepers.version(&self.upkeep, directory, entry, older).await?;
         // The others go before this entry.
         version.older.retain(DeadName::is_kept);
-        let reason = version.spared_from(Destroyer::Collection, self.now);
+        let reason = version.spared_from(Destroyer::Collection, self.now, Internal(&self.client).lock_date());
         entry.attributes = version.file.or(entry.attributes.take());
         Ok(match reason {
             None => Verdict::Goes,

@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 
 use eggs_client_core::retention::{Rule, Verdict};
-use eggs_proto::Time;
 use eggs_proto::pb::Entry;
+use eggs_proto::{Date, Time};
 
 use crate::collect::size;
 
@@ -62,7 +62,10 @@ impl History {
         }
         let bytes = size(entry);
         self.bytes = self.bytes.saturating_add(bytes);
-        if is_pinned || entry.state().is_locked(self.now) || entry.created_at < entered_at.0 {
+        if is_pinned
+            || entry.state().is_locked(Date::uncorrected(self.now))
+            || entry.created_at < entered_at.0
+        {
             self.fixed_bytes = self.fixed_bytes.saturating_add(bytes);
             return false;
         }

@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Instant;
 
+use eggs_client::internal::Internal;
 use eggs_client::upkeep::{DeadEntries, Upkeep};
 use eggs_client::{ClientError, Refusal};
 use eggs_janitor_core::collect::{Sum, Verdict, Visit, size, takes_transaction};
@@ -289,7 +290,11 @@ impl<'a> Look<'a> {
             file: context.upkeep.owned_file(entry).await?,
             other_links: 0,
         };
-        match version.spared_from(self.round.destroyer(), context.now()) {
+        match version.spared_from(
+            self.round.destroyer(),
+            context.now(),
+            Internal(&context.client).lock_date(),
+        ) {
             Some(Reason::Snapshot(pin)) => Ok(Fate::Pinned(pin)),
             Some(_) => Ok(Fate::Postponed),
             None if !takes_transaction(self.directory, entry, *level) => Ok(Fate::Local),

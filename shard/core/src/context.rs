@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use eggs_machine::{Table, TableError, Tx};
 use eggs_proto::limits::{LEVEL_PAST, LEVEL_PLACEHOLDERS};
 use eggs_proto::{
-    BlockId, InodeId, InodeType, Message, ServiceError, ShardError, ShardId, Time, TransactionId, names, pb,
+    BlockId, Date, InodeId, InodeType, Message, ServiceError, ShardError, ShardId, Time, TransactionId,
+    names, pb,
 };
 
 use crate::leases::Effect;
@@ -53,7 +54,7 @@ pub(crate) struct Context<'c, 't> {
     pub shard: ShardId,
     pub time: Time,
     /// As in [`pb::ShardCommand`].
-    pub date: Option<Time>,
+    pub date: Option<Date>,
     /// The instant of the command's first operation.
     began: Time,
     pub tx: &'c mut Tx<'t>,

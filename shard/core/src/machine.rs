@@ -4,7 +4,7 @@ use bytes::Bytes;
 use eggs_machine::{Machine, Outcome, Table, TableError, Tx};
 use eggs_proto::limits::BATCH_OPS_MAX;
 use eggs_proto::pb::write_op::Op;
-use eggs_proto::{InodeId, Message, ServiceError, ShardError, ShardId, Time, TransactionId, pb};
+use eggs_proto::{Date, InodeId, Message, ServiceError, ShardError, ShardId, Time, TransactionId, pb};
 
 use crate::context::{Answer, Context, Stop};
 use crate::leases::Effect;
@@ -61,7 +61,7 @@ impl ShardMachine {
         let mut context = Context::new(self.shard, time, tx)?;
         (context.by, context.user) = (by, reach.as_ref().map_or(0, |reach| reach.number));
         context.reach.clone_from(&reach);
-        context.date = (date != 0).then_some(Time(date));
+        context.date = (date != 0).then_some(Date(date));
         let mut results: Vec<pb::WriteResult> = Vec::with_capacity(ops.len());
         for (instant, mut op) in (time.0..=u64::MAX).chain(std::iter::repeat(u64::MAX)).zip(ops) {
             context.time = Time(instant);

@@ -17,7 +17,7 @@ use eggs_proto::limits::{BATCH_OPS_MAX, LEVEL_DRIVES};
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::properties::{NOTED, RECORD, USER};
 use eggs_proto::retention::Lifetime;
-use eggs_proto::{InodeId, ServiceError, ShardError, Time, pb};
+use eggs_proto::{Date, InodeId, ServiceError, ShardError, Time, pb};
 
 use crate::context::{Context, Stop, read_meta};
 use crate::rights::Rights;
@@ -59,8 +59,8 @@ impl Context<'_, '_> {
     }
 
     /// Locks end by this time.
-    pub fn lock_date(&self) -> Time {
-        self.date.unwrap_or(self.time)
+    pub fn lock_date(&self) -> Date {
+        self.date.unwrap_or(Date::uncorrected(self.time))
     }
 }
 
@@ -186,7 +186,7 @@ pub fn refuse_renames(command: &mut pb::ShardCommand, refused: &RefusedRenames) 
 pub fn set_date(
     view: &dyn Table,
     command: &mut pb::ShardCommand,
-    date: Option<Time>,
+    date: Option<Date>,
 ) -> Result<(), TableError> {
     if let Some(date) = date
         && read_meta(view)?.level >= LEVEL_DRIVES

@@ -6,7 +6,7 @@
 
 use eggs_machine::{Table, TableError, Tx};
 use eggs_proto::limits::{LEVEL_NEEDS, USERS_MAX};
-use eggs_proto::{Message, Time, pb};
+use eggs_proto::{Date, Message, Time, pb};
 use pb::registry_command::Command;
 use pb::registry_reply::Result as Reply;
 
@@ -26,14 +26,14 @@ pub(crate) fn request(view: &dyn Table, op: &pb::SetUser) -> Result<Step, Stop> 
     Ok(log(Command::SetUser(op.clone())))
 }
 
-pub(crate) fn set(tx: &mut Tx<'_>, time: Time, op: &pb::SetUser) -> Result<Reply, Stop> {
+pub(crate) fn set(tx: &mut Tx<'_>, date: Date, op: &pb::SetUser) -> Result<Reply, Stop> {
     let mut meta = level::meta_at_needs(tx)?;
     let mut user = users::find(tx, &op.name)?;
     if op.owner.is_some() || op.clears_owner {
         user.owner = op.owner;
     }
     if let Some(expires_at) = op.expires_at {
-        set_expiry(&mut meta, &mut user, time, expires_at);
+        set_expiry(&mut meta, &mut user, date, expires_at);
     }
     tx.put(schema::user_key(&op.name), user.encode_to_vec())?;
     access::put(tx, &meta)
@@ -42,11 +42,11 @@ pub(crate) fn set(tx: &mut Tx<'_>, time: Time, op: &pb::SetUser) -> Result<Reply
 pub(crate) fn set_expiry(
     meta: &mut pb::RegistryMetaRow,
     user: &mut pb::UserRow,
-    time: Time,
+    date: Date,
     expires_at: u64,
 ) {
     user.expires_at = expires_at;
-    user.is_expired &= is_over(expires_at, time);
+    user.is_expired &= is_over(expires_at, date);
     await_expiry(meta, user);
 }
 
@@ -57,25 +57,25 @@ fn await_expiry(meta: &mut pb::RegistryMetaRow, user: &pb::UserRow) {
     }
 }
 
-fn is_over(expires_at: u64, time: Time) -> bool {
-    expires_at != 0 && expires_at <= time.0
+fn is_over(expires_at: u64, date: Date) -> bool {
+    expires_at != 0 && expires_at <= date.0
 }
 
 /// The command that shuts out the users whose time is over, if there may be any. `time` is that of the log.
 ///
 /// # Errors
 /// If the table cannot be read.
-pub fn due_expiry(view: &dyn Table, time: Time) -> Result<Option<pb::RegistryCommand>, TableError> {
-    let is_due = schema::meta(view)?.is_some_and(|meta| is_over(meta.next_expiry, time));
+pub fn due_expiry(view: &dyn Table, date: Date) -> Result<Option<pb::RegistryCommand>, TableError> {
+    let is_due = schema::meta(view)?.is_some_and(|meta| is_over(meta.next_expiry, date));
     Ok(is_due
         .then_some(pb::RegistryCommand { command: Some(Command::ExpireUsers(true)), ..Default::default() }))
 }
 
-pub(crate) fn expire(tx: &mut Tx<'_>, time: Time) -> Result<Reply, Stop> {
+pub(crate) fn expire(tx: &mut Tx<'_>, date: Date) -> Result<Reply, Stop> {
     let mut meta = level::meta_at_needs(tx)?;
     meta.next_expiry = 0;
     for (name, mut user) in schema::users(tx)? {
-        if !user.is_expired && is_over(user.expires_at, time) {
+        if !user.is_expired && is_over(user.expires_at, date) {
             user.is_expired = true;
             users::renumber(&mut meta, &mut user);
             tx.put(schema::user_key(&name), user.encode_to_vec())?;
@@ -153,7 +153,7 @@ mod tests {
 
     /// Returns whether something was logged.
     fn tick(table: &mut MemoryTable, time: u64) -> bool {
-        let due = due_expiry(table, Time(time)).unwrap().and_then(|due| due.command);
+        let due = due_expiry(table, Date(time)).unwrap().and_then(|due| due.command);
         due.map(|command| apply(table, time, command)).is_some()
     }
 

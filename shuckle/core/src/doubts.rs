@@ -7,7 +7,7 @@ use eggs_machine::{Table, TableError, Tx};
 use eggs_proto::limits::LEVEL_DRIVES;
 use eggs_proto::text::utc_minute;
 use eggs_proto::tiers::{REIGNS_MAX, is_bucket};
-use eggs_proto::{Message as _, RegistryError, ServiceError as _, Time, pb};
+use eggs_proto::{Date, Message as _, RegistryError, ServiceError as _, Time, pb};
 use eggs_rules::clock::{GAP_MAX, LEAD_MAX, SETTLING, STEP_MAX};
 use eggs_rules::doubt::{self, DestructiveWork};
 use pb::registry_command::Command;
@@ -229,7 +229,7 @@ pub fn calendar(view: &dyn Table) -> Result<Option<pb::Calendar>, TableError> {
 pub fn dated(
     view: &dyn Table,
     command: pb::RegistryCommand,
-    date: Option<Time>,
+    date: Option<Date>,
 ) -> Result<pb::RegistryCommand, TableError> {
     let Some(date) = date else { return Ok(command) };
     let is_obeyed = schema::meta(view)?.is_some_and(|meta| meta.level >= LEVEL_DRIVES);
@@ -237,9 +237,9 @@ pub fn dated(
 }
 
 pub(crate) fn follow_clock(tx: &mut Tx<'_>, time: Time, op: pb::FollowClock) -> Result<Reply, Stop> {
-    let date = Time(op.date);
+    let date = Date(op.date);
     let reply = change(tx, |meta| meta.calendar.get_or_insert_default().unconfirmed_ns = op.unconfirmed_ns)?;
-    if date.is_unset() {
+    if op.date == 0 {
         return Ok(reply);
     }
     change(tx, |meta| meta.calendar.get_or_insert_default().confirm(time, date))?;
@@ -248,7 +248,7 @@ pub(crate) fn follow_clock(tx: &mut Tx<'_>, time: Time, op: pb::FollowClock) -> 
         time,
         "clock_confirmed",
         "",
-        format!("the cluster follows its clocks, which show {}", utc_minute(date)),
+        format!("the cluster follows its clocks, which show {}", utc_minute(date.as_time())),
     )?;
     Ok(reply)
 }

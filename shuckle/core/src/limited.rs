@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use eggs_machine::{ByRef, Table, TableError};
 use eggs_proto::access::{Caller, Role};
 use eggs_proto::limits::{PINS_MAX, SNAPSHOTS_BYTES_MAX, SNAPSHOTS_MAX};
-use eggs_proto::{InodeId, Message, RegistryError, ServiceError, Time, pb};
+use eggs_proto::{Date, InodeId, Message, RegistryError, ServiceError, Time, pb};
 use pb::registry_reply::Result as Reply;
 use pb::registry_request::Op;
 
@@ -56,7 +56,7 @@ impl Health {
 fn lack_of_room(view: &dyn Table, directory: u64, time: Time) -> Result<Option<pb::Error>, TableError> {
     let mut pins = schema::pins(view)?;
     // The row of an expired snapshot stays until the next snapshot is made.
-    pins.retain(|pin| !is_over(pin, time));
+    pins.retain(|pin| !is_over(pin, Date::uncorrected(time)));
     let own = pins.iter().filter(|pin| pin.listed_at() == directory).count();
     let instants = pins.iter().map(|pin| pin.instant).collect::<BTreeSet<_>>().len();
     let bytes: usize = pins.iter().map(Message::encoded_len).sum();

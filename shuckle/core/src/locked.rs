@@ -13,7 +13,7 @@ use eggs_proto::flags::{LOST, STALE};
 use eggs_proto::limits::LEVEL_NEEDS;
 use eggs_proto::locked::needs_secret;
 use eggs_proto::text::utc_minute;
-use eggs_proto::{Message, RegistryError, ServiceError, Time, pb};
+use eggs_proto::{Date, Message, RegistryError, ServiceError, Time, pb};
 use pb::change_backups::Change as BackupChange;
 use pb::change_export::Change as ExportChange;
 use pb::registry_command::Command;
@@ -26,7 +26,7 @@ use crate::machine::Stop;
 use crate::pins::list_pins;
 use crate::schema;
 
-pub(crate) fn holds(pin: &pb::Pin, now: Time) -> bool {
+pub(crate) fn holds(pin: &pb::Pin, now: Date) -> bool {
     now.0 < pin.locked_until
 }
 
@@ -166,10 +166,10 @@ impl Health {
         view: &dyn Table,
         op: &Op,
         now: Time,
-        time: Time,
+        date: Date,
     ) -> Result<Option<pb::Error>, TableError> {
         let Some(purpose) = guarded(op) else { return Ok(None) };
-        let Some(lock) = lock_text(&list_pins(view, time)?) else { return Ok(None) };
+        let Some(lock) = lock_text(&list_pins(view, date.as_time())?) else { return Ok(None) };
         if let Op::ChangeBackups(op) = op
             && !gives_up_backups(view, op)?
         {

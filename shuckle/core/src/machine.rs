@@ -6,8 +6,8 @@ use std::convert::Infallible;
 use eggs_machine::{ByRef, Machine, Outcome, Table, TableError, Tx};
 use eggs_proto::limits::{BLOCK_SERVICES_MAX, LEVEL_DRIVES, LEVEL_TARGETS, PROTOCOL_VERSION, REPLICAS};
 use eggs_proto::{
-    BlockServiceId, ClusterId, GroupId, Message, RegistryError, ServiceError, StoreId, Time, address, flags,
-    pb,
+    BlockServiceId, ClusterId, Date, GroupId, Message, RegistryError, ServiceError, StoreId, Time, address,
+    flags, pb,
 };
 use pb::registry_command::Command;
 use pb::registry_reply::Result as Reply;
@@ -70,7 +70,7 @@ impl Machine for RegistryMachine {
 fn apply_command(tx: &mut Tx<'_>, time: Time, command: &[u8]) -> Result<Outcome<Infallible>, TableError> {
     let pb::RegistryCommand { command, audit, date } =
         pb::RegistryCommand::decode_slice(command).unwrap_or_default();
-    let date = if date == 0 { time } else { Time(date) };
+    let date = if date == 0 { Date::uncorrected(time) } else { Date(date) };
     let result = match command {
         Some(Command::Found(op)) => found(tx, time, &op),
         Some(Command::PutBlockServices(op)) => put_block_services(tx, time, &op),

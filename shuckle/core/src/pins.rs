@@ -12,7 +12,7 @@ use eggs_machine::{ByRef, Table, TableError, Tx};
 use eggs_proto::limits::{
     CLOCK_AHEAD_MAX, GRACE, LEVEL_DRIVES, LEVEL_NEEDS, PINS_MAX, SNAPSHOTS_BYTES_MAX, SNAPSHOTS_MAX,
 };
-use eggs_proto::{Message, RegistryError, ServiceError, Time, pb};
+use eggs_proto::{Date, Message, RegistryError, ServiceError, Time, pb};
 use pb::registry_command::Command;
 use pb::registry_reply::Result as Reply;
 
@@ -32,7 +32,7 @@ pub fn reach(grace_ns: u64) -> Duration {
 /// # Errors
 /// If the table cannot be read.
 pub fn list_pins<T: Table + ?Sized>(view: &T, now: Time) -> Result<pb::ListPinsReply, TableError> {
-    list_pins_by(&ByRef(view), now, now)
+    list_pins_by(&ByRef(view), now, Date::uncorrected(now))
 }
 
 /// The same if snapshots and locks end by another `date` than the instant.
@@ -40,7 +40,7 @@ pub fn list_pins<T: Table + ?Sized>(view: &T, now: Time) -> Result<pb::ListPinsR
 /// # Errors
 /// If the table cannot be read.
 #[doc(hidden)]
-pub fn list_pins_by(view: &dyn Table, now: Time, date: Time) -> Result<pb::ListPinsReply, TableError> {
+pub fn list_pins_by(view: &dyn Table, now: Time, date: Date) -> Result<pb::ListPinsReply, TableError> {
     let mut pins = schema::pins(view)?;
     let ends_by = date_of_ends(view, date)?;
     let date = lock_date(view, date)?;
@@ -84,17 +84,17 @@ pub(crate) fn raise_fence(tx: &mut Tx<'_>, until: u64) -> Result<Reply, Stop> {
 
 /// No snapshot of a restored cluster ends before the review. The restore may have run with a wrong clock, or
 /// to fetch that snapshot.
-fn date_of_ends(view: &dyn Table, date: Time) -> Result<Time, TableError> {
+fn date_of_ends(view: &dyn Table, date: Date) -> Result<Date, TableError> {
     let has_level = schema::meta(view)?.is_some_and(|meta| meta.level >= LEVEL_DRIVES);
     let unreviewed = schema::backup_settings(view)?.unreviewed.filter(|_| has_level);
-    Ok(unreviewed.map_or(date, |restore| date.min(Time(restore.cut))))
+    Ok(unreviewed.map_or(date, |restore| date.min(Date::uncorrected(Time(restore.cut)))))
 }
 
-fn lock_date(view: &dyn Table, date: Time) -> Result<Time, TableError> {
+fn lock_date(view: &dyn Table, date: Date) -> Result<Date, TableError> {
     Ok(crate::doubts::calendar(view)?.unwrap_or_default().lock_date(date))
 }
 
-pub(crate) fn is_over(pin: &pb::Pin, now: Time) -> bool {
+pub(crate) fn is_over(pin: &pb::Pin, now: Date) -> bool {
     pin.until != 0 && pin.until <= now.0
 }
 
@@ -110,7 +110,7 @@ pub(crate) fn request(view: &dyn Table, command: Command) -> Result<Step, Stop> 
     Ok(log(command))
 }
 
-pub(crate) fn put(tx: &mut Tx<'_>, now: Time, date: Time, op: pb::PutPin) -> Result<Reply, Stop> {
+pub(crate) fn put(tx: &mut Tx<'_>, now: Time, date: Date, op: pb::PutPin) -> Result<Reply, Stop> {
     validate::put_pin(&op)?;
     let meta = schema::meta(tx)?.ok_or_else(founding)?;
     let mut pin = pb::Pin { made_at: now.0, successor: 0, ..op.pin.unwrap_or_default() };
@@ -171,7 +171,7 @@ fn is_of_removed_export(view: &dyn Table, pin: &pb::Pin) -> Result<bool, TableEr
     Ok(pin.is_of_export() && !schema::exports(view)?.iter().any(|export| export.has_pin(pin)))
 }
 
-pub(crate) fn delete(tx: &mut Tx<'_>, now: Time, op: &pb::DeletePin) -> Result<Reply, Stop> {
+pub(crate) fn delete(tx: &mut Tx<'_>, now: Date, op: &pb::DeletePin) -> Result<Reply, Stop> {
     let Some(pin) = schema::pin(tx, op.directory, &op.name)? else {
         let message = format!("the directory has no snapshot {}", op.name);
         return Err(pb::Error { message, ..RegistryError::NotFound.bare() }.into());

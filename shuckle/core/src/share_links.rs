@@ -11,7 +11,7 @@ use eggs_proto::access::{Caller, Needs, Role};
 use eggs_proto::limits::{GRANT_PATH_BYTES_MAX, LEVEL_NEEDS, SHARE_LINK_LIFETIME_MAX};
 use eggs_proto::mac::Key;
 use eggs_proto::pass::Pass;
-use eggs_proto::{InodeId, Message, RegistryError, ServiceError, Time, names, pb};
+use eggs_proto::{Date, InodeId, Message, RegistryError, ServiceError, Time, names, pb};
 use pb::registry_command::Command;
 use pb::registry_reply::Result as Reply;
 
@@ -80,7 +80,7 @@ fn validate(link: &pb::ShareLink) -> Result<(), pb::Error> {
 }
 
 /// Also deletes the rows of the links that have ended, so an idle cluster logs nothing for them.
-pub(crate) fn add(tx: &mut Tx<'_>, time: Time, date: Time, link: pb::ShareLink) -> Result<Reply, Stop> {
+pub(crate) fn add(tx: &mut Tx<'_>, time: Time, date: Date, link: pb::ShareLink) -> Result<Reply, Stop> {
     validate(&link)?;
     let latest = time.saturating_add(SHARE_LINK_LIFETIME_MAX + CLOCK_SLACK);
     if link.expires_at <= date.0 || link.expires_at > latest.0 {
@@ -128,7 +128,7 @@ fn missing() -> pb::Error {
 }
 
 /// Whether it can never work again: its time is over, or its maker was removed or has a new login.
-fn has_ended(view: &dyn Table, link: &pb::ShareLink, now: Time) -> Result<bool, TableError> {
+fn has_ended(view: &dyn Table, link: &pb::ShareLink, now: Date) -> Result<bool, TableError> {
     Ok(link.expires_at <= now.0 || has_lost_maker(view, link)?)
 }
 
@@ -150,7 +150,7 @@ fn answer(mut links: Vec<pb::ShareLink>, pass: Option<pb::Pass>) -> Reply {
 ///
 /// # Errors
 /// If the table cannot be read.
-pub fn list(view: &dyn Table, op: &pb::ListShareLinks, now: Time) -> Result<Reply, TableError> {
+pub fn list(view: &dyn Table, op: &pb::ListShareLinks, now: Date) -> Result<Reply, TableError> {
     let mut links = Vec::new();
     for link in schema::share_links(view)? {
         if (op.user.is_empty() || link.user == op.user) && !has_ended(view, &link, now)? {
@@ -169,7 +169,7 @@ pub fn list(view: &dyn Table, op: &pb::ListShareLinks, now: Time) -> Result<Repl
 pub fn open(
     view: &dyn Table,
     op: &pb::OpenShareLink,
-    now: Time,
+    now: Date,
     key: &Key,
     epoch: u64,
 ) -> Result<Reply, TableError> {
@@ -180,7 +180,7 @@ pub fn open(
     opened.or_else(Stop::reply)
 }
 
-fn link_and_pass(view: &dyn Table, op: &pb::OpenShareLink, now: Time) -> Result<(pb::ShareLink, Pass), Stop> {
+fn link_and_pass(view: &dyn Table, op: &pb::OpenShareLink, now: Date) -> Result<(pb::ShareLink, Pass), Stop> {
     let link = schema::share_link(view, id_of(&op.token_hash))?;
     let link = link.filter(|link| link.token_hash == op.token_hash && link.expires_at > now.0);
     let link = link.ok_or_else(missing)?;
@@ -227,7 +227,7 @@ mod tests {
     }
 
     fn opened(table: &MemoryTable, token_hash: Bytes, now: u64) -> Option<Pass> {
-        let reply = open(table, &pb::OpenShareLink { token_hash }, Time(now), &KEY, 0).unwrap();
+        let reply = open(table, &pb::OpenShareLink { token_hash }, Date(now), &KEY, 0).unwrap();
         let Reply::ShareLinks(found) = reply else { return None };
         assert!(found.links[0].token_hash.is_empty());
         Pass::open(&found.pass.unwrap().text, &KEY)

@@ -11,7 +11,7 @@ use eggs_proto::limits::{LEVEL_NEEDS, LEVEL_PLACEHOLDERS, USERS_MAX};
 use eggs_proto::mac::Key;
 use eggs_proto::names;
 use eggs_proto::pass::{EPOCHS_GOOD, Pass};
-use eggs_proto::{Message, RegistryError, ServiceError, Time, pb};
+use eggs_proto::{Date, Message, RegistryError, ServiceError, Time, pb};
 use pb::registry_reply::Result as Reply;
 
 use crate::health::{Step, log};
@@ -50,7 +50,7 @@ pub(crate) fn add(tx: &mut Tx<'_>, time: Time, op: &pb::AddUser) -> Result<Reply
     };
     if meta.level >= LEVEL_NEEDS {
         user.owner = op.owner;
-        accounts::set_expiry(&mut meta, &mut user, time, op.expires_at);
+        accounts::set_expiry(&mut meta, &mut user, Date::uncorrected(time), op.expires_at);
     }
     tx.put(schema::META, meta.encode_to_vec())?;
     tx.put(schema::user_key(name), user.encode_to_vec())?;
@@ -106,7 +106,7 @@ pub(crate) fn request_renewal(view: &dyn Table, op: &pb::RenewUser) -> Result<St
 
 /// Replaces the login of a user, and ends its passes (RG-25). Its role and grants stay, and the access keys
 /// that others have made.
-pub(crate) fn renew(tx: &mut Tx<'_>, time: Time, op: &pb::RenewUser) -> Result<Reply, Stop> {
+pub(crate) fn renew(tx: &mut Tx<'_>, date: Date, op: &pb::RenewUser) -> Result<Reply, Stop> {
     validate::renew_user(op)?;
     let name = &op.name;
     let mut meta = schema::meta(tx)?.ok_or_else(founding)?;
@@ -116,7 +116,7 @@ pub(crate) fn renew(tx: &mut Tx<'_>, time: Time, op: &pb::RenewUser) -> Result<R
     }
     if user.secret_hash != op.secret_hash {
         if let Some(expires_at) = op.expires_at {
-            accounts::set_expiry(&mut meta, &mut user, time, expires_at);
+            accounts::set_expiry(&mut meta, &mut user, date, expires_at);
         }
         if user.is_expired {
             return Err(conflict(format!("{name} has expired, so a new login needs a new expiry")).into());

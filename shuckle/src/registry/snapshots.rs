@@ -7,7 +7,7 @@ use eggs_machine::Table;
 use eggs_proto::access::Caller;
 use eggs_proto::pb::registry_reply::Result as Answer;
 use eggs_proto::pb::registry_request::Op;
-use eggs_proto::{Message, SessionId, Time, pb};
+use eggs_proto::{Date, Message, SessionId, Time, pb};
 use eggs_shuckle_core::locked;
 
 use super::{Inner, Registry, decode, encode, storage};
@@ -77,9 +77,14 @@ impl Registry {
         let stopwatch = self.inner.stopwatch;
         let date = self.inner.shell.consensus.deadline_date();
         let read = move |views: &Views<'_>, time: Time| {
-            views
-                .get(GROUP)
-                .map(|view| health.lock().refusal_for_lock(view, &op, stopwatch.now(), date.unwrap_or(time)))
+            views.get(GROUP).map(|view| {
+                health.lock().refusal_for_lock(
+                    view,
+                    &op,
+                    stopwatch.now(),
+                    date.unwrap_or(Date::uncorrected(time)),
+                )
+            })
         };
         self.as_leader(self.inner.shell.consensus.read(vec![GROUP], read)).await
     }

@@ -29,7 +29,8 @@ struct ReadableGroups<'a> {
 
 impl Readable<Box<dyn ReplicaRead>> for ReadableGroups<'_> {
     fn confirm(&mut self, group: GroupId) -> Result<Grant, ProposeError> {
-        self.replicas.read(group, Now { monotonic: self.uptime.elapsed(), wall: self.shared.clock.date() })
+        self.replicas
+            .read(group, Now { monotonic: self.uptime.elapsed(), wall: self.shared.clock.date().as_time() })
     }
 
     fn run(&mut self, reading: &mut Box<dyn ReplicaRead>) -> BTreeSet<GroupId> {

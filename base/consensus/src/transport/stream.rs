@@ -118,7 +118,7 @@ impl Intake {
             }
         }
         let came = Instant::now();
-        let wall = self.shared.clock.date();
+        let wall = self.shared.clock.date().as_time();
         let units = (bytes / BUDGET_UNIT + 1).min(BUDGET_UNITS);
         let units = u32::try_from(units).unwrap_or(u32::MAX);
         let budget = Arc::clone(&self.budget).acquire_many_owned(units).await;

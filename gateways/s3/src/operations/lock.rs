@@ -231,7 +231,7 @@ impl Lockable {
                 "a directory, or a file of a snapshot, has no object lock"
             ));
         };
-        if !version.state().is_locked(call.caller.client.lock_date()) {
+        if !version.state().is_locked(Internal(&call.caller.client).lock_date()) {
             lock::check_enabled(policy).s3()?;
         }
         Ok(Lockable { version, policy })

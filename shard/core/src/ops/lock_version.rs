@@ -2,7 +2,7 @@
 //! registry ([`crate::object_lock`]).
 
 use eggs_proto::text::utc_minute;
-use eggs_proto::{InodeId, ServiceError, ShardError, Time, pb};
+use eggs_proto::{Date, InodeId, ServiceError, ShardError, Time, pb};
 
 use crate::context::{Answer, Context, done};
 use crate::schema;
@@ -39,7 +39,7 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::LockVersion) -> Answ
     done()
 }
 
-fn changed(state: pb::VersionState, op: &pb::LockVersion, now: Time) -> Result<pb::VersionState, pb::Error> {
+fn changed(state: pb::VersionState, op: &pb::LockVersion, now: Date) -> Result<pb::VersionState, pb::Error> {
     if state.is_marker {
         return Err(ShardError::Malformed.with("a delete marker cannot be locked"));
     }

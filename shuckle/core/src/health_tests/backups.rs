@@ -6,7 +6,7 @@ use eggs_proto::backups::{
     HOLD_MAX, KEEP_DEFAULT, KEEP_MAX, KEEP_MIN, LATE_AFTER, OVERDUE_AFTER, are_overdue,
 };
 use eggs_proto::limits::{CLASS_CLOUD, LEVEL_NEEDS};
-use eggs_proto::{InodeId, Message, flags};
+use eggs_proto::{Date, InodeId, Message, flags};
 use pb::change_backups::Change;
 
 use super::*;
@@ -298,7 +298,8 @@ fn a_lock_keeps_logins_from_giving_up_backups() {
         (add_bucket(BUCKET, KEEP_MAX), false),
         (backups(Change::Ask(true)), false),
     ] {
-        let refusal = registry.health.refusal_for_lock(&registry.table, &op, now, now).unwrap();
+        let refusal =
+            registry.health.refusal_for_lock(&registry.table, &op, now, Date::uncorrected(now)).unwrap();
         assert_eq!(refusal.is_some(), is_refused, "{op:?}");
     }
 
@@ -307,7 +308,8 @@ fn a_lock_keeps_logins_from_giving_up_backups() {
     for is_refused in [true, false] {
         let op = set_flags(&[1], flags::NO_READ);
         let now = Time(registry.now);
-        let refusal = registry.health.refusal_for_lock(&registry.table, &op, now, now).unwrap();
+        let refusal =
+            registry.health.refusal_for_lock(&registry.table, &op, now, Date::uncorrected(now)).unwrap();
         assert_eq!(refusal.is_some(), is_refused);
         registry.pass(STALE_AFTER);
     }

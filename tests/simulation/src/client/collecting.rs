@@ -19,7 +19,7 @@ use eggs_proto::pb::shard_reply::Result as ShardAnswer;
 use eggs_proto::pb::shard_request::Op as Read;
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::pb::write_result::Result as WriteAnswer;
-use eggs_proto::{InodeId, ShardId, Time, pb};
+use eggs_proto::{Date, InodeId, ShardId, Time, pb};
 
 use super::calls::{Calls, GaveUp};
 use super::port::Port;
@@ -307,7 +307,8 @@ impl Collector {
                 file: self.client.calls.owned_inode(&entry, look.round.until).await?,
                 other_links: 0,
             };
-            if version.spared_from(Destroyer::Collection, self.client.port().time()).is_some() {
+            let now = self.client.port().time();
+            if version.spared_from(Destroyer::Collection, now, Date::uncorrected(now)).is_some() {
                 look.visit.postpone();
                 continue;
             }

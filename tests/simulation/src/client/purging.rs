@@ -14,7 +14,7 @@ use eggs_proto::pb::registry_request::Op as RegistryOp;
 use eggs_proto::pb::shard_reply::Result as ShardAnswer;
 use eggs_proto::pb::shard_request::Op as Read;
 use eggs_proto::pb::write_op::Op;
-use eggs_proto::{InodeId, pb};
+use eggs_proto::{Date, InodeId, pb};
 
 use super::workload::Workload;
 use crate::bug::Bug;
@@ -69,7 +69,8 @@ impl Workload {
             version.older.push(DeadName { is_covered, ..self.dead_name(place, &older, &pins).await? });
             newer = older;
         }
-        if version.spared_from(Destroyer::Purge, self.port().time()).is_some() {
+        let now = self.port().time();
+        if version.spared_from(Destroyer::Purge, now, Date::uncorrected(now)).is_some() {
             return Some(());
         }
         let is_transaction = takes_transaction(directory, &entry, LEVEL);

@@ -13,7 +13,7 @@ use eggs_proto::pb::crossdir_request::Op as CrossdirOp;
 use eggs_proto::pb::registry_reply::Result as RegistryAnswer;
 use eggs_proto::pb::registry_request::Op as RegistryOp;
 use eggs_proto::pb::write_op::Op;
-use eggs_proto::{InodeId, pb};
+use eggs_proto::{Date, InodeId, pb};
 use eggs_shuckle_core::locked::{longest_of, without_locks};
 
 use super::calls::Calls;
@@ -62,11 +62,13 @@ impl Workload {
                 .push(DeadName { is_covered: true, ..self.dead_name(place, &older, &locked).await? });
             newer = older;
         }
-        let spared = version.spared_from(Destroyer::Purge, self.port().time()).map(|reason| pb::Spared {
-            entry: Some(version.name.entry.clone()),
-            need: reason.need().name().to_owned(),
-            message: lock.clone(),
-        });
+        let now = self.port().time();
+        let spared =
+            version.spared_from(Destroyer::Purge, now, Date::uncorrected(now)).map(|reason| pb::Spared {
+                entry: Some(version.name.entry.clone()),
+                need: reason.need().name().to_owned(),
+                message: lock.clone(),
+            });
         Some(pb::PurgeCheck { spared: Vec::from_iter(spared), pinned: instants(&all.pins), lock })
     }
 }

@@ -10,7 +10,7 @@ use eggs_machine::{MemoryTable, Tx, group};
 use eggs_proto::limits::LEVEL;
 use eggs_proto::pb::registry_command::Command;
 use eggs_proto::pb::registry_request::Op;
-use eggs_proto::{InodeId, Message as _, Time, pb};
+use eggs_proto::{Date, InodeId, Message as _, Time, pb};
 use eggs_rules::clock::{ClockReading, GuardedClock, SETTLING};
 use eggs_rules::doubt::{self, DestructiveWork};
 use eggs_shuckle_core::{Health, RegistryMachine, Step, doubts, list_pins_by};
@@ -58,7 +58,7 @@ fn time(seconds: i64) -> Time {
 }
 
 fn reading(now: i64, error: i64) -> ClockReading {
-    ClockReading { wall: time(now + error), steady: Duration::from_secs(now as u64) }
+    ClockReading { wall: Date(time(now + error).0), steady: Duration::from_secs(now as u64) }
 }
 
 impl World {
@@ -90,7 +90,7 @@ impl World {
         clocks.swap_remove(clocks.len() / 2)
     }
 
-    fn instant_and_date(&mut self) -> (Time, Option<Time>) {
+    fn instant_and_date(&mut self) -> (Time, Option<Date>) {
         let instant = self.leader().now();
         (instant, self.leader().deadline_date(instant).filter(|_| self.bug != Some(Bug::Undated)))
     }
@@ -200,11 +200,12 @@ impl World {
     fn check_locks(&mut self) -> Result<(), String> {
         let latest = time(self.now).saturating_add(TOLERANCE);
         let (instant, date) = self.instant_and_date();
-        let pins = list_pins_by(&self.table, instant, date.unwrap_or(instant)).unwrap().pins;
+        let pins =
+            list_pins_by(&self.table, instant, date.unwrap_or(Date::uncorrected(instant))).unwrap().pins;
         if self.ends.iter().any(|&end| end > latest && pins.iter().all(|pin| pin.locked_until != end.0)) {
             return Err("a lock has ended early".to_owned());
         }
-        if self.leader().lock_date(instant).unwrap_or(instant) > latest {
+        if self.leader().lock_date(instant).map_or(instant, Date::as_time) > latest {
             Err("object locks would end early".to_owned())
         } else {
             Ok(())
@@ -214,7 +215,7 @@ impl World {
     fn check(&mut self) -> Result<(), String> {
         self.check_locks()?;
         let latest = time(self.now).saturating_add(TOLERANCE);
-        if self.leader().date() > latest && !DestructiveWork::Collection.waits(&self.map()) {
+        if self.leader().date().as_time() > latest && !DestructiveWork::Collection.waits(&self.map()) {
             Err("the collector runs by a wrong date".to_owned())
         } else {
             Ok(())
@@ -326,7 +327,11 @@ fn a_long_time_without_power_needs_no_command_once_a_time_service_confirms_it() 
         assert!(world.check_is_well().is_err() && DestructiveWork::Collection.waits(&world.map()));
         world.has_time_service = true;
         world.run_for(HEARTBEAT).unwrap();
-        assert_eq!(world.leader().date(), time(world.now), "new files get the right date immediately");
+        assert_eq!(
+            world.leader().date().as_time(),
+            time(world.now),
+            "new files get the right date immediately"
+        );
         world.run_for(SETTLING.as_secs() as i64 + 20).unwrap();
         assert_eq!(world.check_is_well(), Ok(()), "{hosts} hosts, {days} days");
         assert_eq!(doubt::late_locks(&world.map()), None);
