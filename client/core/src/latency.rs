@@ -84,7 +84,7 @@ impl Samples {
 
 #[derive(Debug, Clone, Default)]
 struct ServiceLatency {
-    size_class_boundaries: [Samples; SIZES],
+    by_size: [Samples; SIZES],
     strikes: u32,
     slow_for: Duration,
     /// Time on the driver's clock until which the service is avoided.
@@ -139,9 +139,9 @@ impl Latencies {
         if others.is_none_or(|others| took <= others) {
             (service.strikes, service.slow_for, service.slow_until) = (0, Duration::ZERO, Duration::ZERO);
         }
-        if service.size_class_boundaries[size].add(took) {
+        if service.by_size[size].add(took) {
             let known =
-                self.services.values().filter_map(|service| service.size_class_boundaries[size].percentile);
+                self.services.values().filter_map(|service| service.by_size[size].percentile);
             let mut known: Vec<u32> = known.collect();
             let middle = known.len() / 2;
             self.median[size] = Some(*known.select_nth_unstable(middle).1);
@@ -176,7 +176,7 @@ impl Latencies {
         let own = self
             .services
             .get(&service.0)
-            .and_then(|known| known.size_class_boundaries[size_of(bytes)].percentile);
+            .and_then(|known| known.by_size[size_of(bytes)].percentile);
         let own = own.map(|micros| Duration::from_micros(micros.into()));
         let usual = match (own, self.others(bytes)) {
             (Some(own), Some(others)) => own.min(others),
