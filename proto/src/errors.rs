@@ -266,11 +266,10 @@ mod tests {
     use super::*;
 
     fn codes_are_distinct_and_read_back<E: ServiceError + PartialEq + std::fmt::Debug + 'static>(all: &[E]) {
-        let mut error_codes_are_distinct_and_round_trip: Vec<u32> =
-            all.iter().map(|error| error.code()).collect();
-        error_codes_are_distinct_and_round_trip.dedup();
-        assert_eq!(error_codes_are_distinct_and_round_trip.len(), all.len());
-        assert!(error_codes_are_distinct_and_round_trip.is_sorted());
+        let mut codes: Vec<u32> = all.iter().map(|error| error.code()).collect();
+        codes.dedup();
+        assert_eq!(codes.len(), all.len());
+        assert!(codes.is_sorted());
         for &error in all {
             assert_eq!(E::from_code(error.code()), Some(error));
         }

@@ -140,8 +140,7 @@ impl Latencies {
             (service.strikes, service.slow_for, service.slow_until) = (0, Duration::ZERO, Duration::ZERO);
         }
         if service.by_size[size].add(took) {
-            let known =
-                self.services.values().filter_map(|service| service.by_size[size].percentile);
+            let known = self.services.values().filter_map(|service| service.by_size[size].percentile);
             let mut known: Vec<u32> = known.collect();
             let middle = known.len() / 2;
             self.median[size] = Some(*known.select_nth_unstable(middle).1);
@@ -173,10 +172,7 @@ impl Latencies {
 
     /// Returns how long a fetch may take before it is late, limited to `cap`.
     pub fn hedge_after(&self, service: BlockServiceId, bytes: u32, cap: Duration) -> Duration {
-        let own = self
-            .services
-            .get(&service.0)
-            .and_then(|known| known.by_size[size_of(bytes)].percentile);
+        let own = self.services.get(&service.0).and_then(|known| known.by_size[size_of(bytes)].percentile);
         let own = own.map(|micros| Duration::from_micros(micros.into()));
         let usual = match (own, self.others(bytes)) {
             (Some(own), Some(others)) => own.min(others),

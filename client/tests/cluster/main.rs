@@ -288,8 +288,8 @@ async fn batches_listings_attributes_and_policies() {
     client.set_policy("/d", PolicyKind::PolicySpan, None).await.unwrap();
     assert_eq!(client.policies("/d").await.unwrap().own, Policies::default());
 
-    let namespace_operations_and_their_errors = (0..1500).map(|n| Bytes::from(format!("{n:05}"))).collect();
-    assert!(directory.unlink_many(namespace_operations_and_their_errors).await.iter().all(Result::is_ok));
+    let names = (0..1500).map(|n| Bytes::from(format!("{n:05}"))).collect();
+    assert!(directory.unlink_many(names).await.iter().all(Result::is_ok));
     assert_eq!(directory.list(ListOptions::default()).all().await.unwrap().len(), 2);
     world.stop().await;
 }
